@@ -86,13 +86,13 @@ async def _run(options: Options) -> tuple[bool, bool]:
     from agent.runtime.apparmor import load_profile
     from agent.runtime.cgroups import hierarchies
     from agent.runtime.oci import OciRuntime
-    from agent.tasks.files import open_store
+    from agent.tasks.files import mount_secrets_tmpfs
 
     options.run.mkdir(parents=True, exist_ok=True, mode=0o755)
     os.environ[MARK] = THIS_CODE
     await replace_outdated(options.run, options.state)
     directories = Directories(options.state, options.run)
-    open_store(directories.files)
+    mount_secrets_tmpfs(directories.files)
     profile = await load_profile()
     tls = TlsFiles(options.certificates)
     images = BuildahImages(

@@ -94,7 +94,7 @@ def _add_host(page: Page, host: HostUsage) -> None:
 
 def _add_member(page: Page, member: JoinedNode) -> None:
     page.add(table.AGENT_TASKS, 0, "running")
-    for state, count in member.tasks.by_state().items():
+    for state, count in member.tasks.count_by_state().items():
         page.add(table.AGENT_TASKS, count, state)
     page.add(table.AGENT_CONNECTED, bool(member.session.connected_to))
     page.add(table.AGENT_SESSIONS, member.session.started)

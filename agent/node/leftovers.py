@@ -60,7 +60,7 @@ async def wipe(parts: NodeParts) -> None:  # noqa: C901
             await remove()
         except SwarmError as error:
             log.warning("not everything of the swarm could be removed: %s", error)
-    if not guard.read(parts.options.run):
+    if not guard.read_leases(parts.options.run):
         for name in (guard.FILE, guard.LOCK):
             (parts.options.run / name).unlink(missing_ok=True)
     await parts.images.verifier.use(TrustRules())

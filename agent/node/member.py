@@ -60,15 +60,15 @@ from agent.proxy.snapshot import ProxySnapshot
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
 from agent.tasks import route_checks
-from agent.tasks.closed_ports import ClosedPorts
+from agent.tasks.closed_ports import ClosedPortScanner
 from agent.tasks.host import TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.tasks.team_limits import TeamLimitWatcher
-from agent.volumes.discarding import Discarder
+from agent.volumes.discarding import AnonymousVolumeCleaner
 from agent.volumes.leases import Leases
-from agent.volumes.replication.comparison.receiver import ComparedCopies
-from agent.volumes.replication.generations import protect_copy
+from agent.volumes.replication.comparison.receiver import ChecksumResponder
+from agent.volumes.replication.generations import save_copy_if_newer
 from agent.volumes.replication.primary import PrimaryVolumes
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.reports import VolumeReporter
@@ -171,7 +171,7 @@ class JoinedNode:
             host_name=lambda: self._options.hostname,
             is_leased=self._leases.has_lease,
         )
-        self._discarder = Discarder(self.volumes, parts.clock)
+        self._discarder = AnonymousVolumeCleaner(self.volumes, parts.clock)
         self._volume_reporter = VolumeReporter(self.volumes, self.session.report_volumes)
         rng = parts.new_rng()
         self.kept_images = ImageKeeper(
@@ -206,7 +206,7 @@ class JoinedNode:
         self._writing = asyncio.Lock()  # the record
         self._paths = PathWatch(self.session.describe)
         self._fitness = FitnessWatch(self.record.node_id, self.session, self.assigned, self.proxy)
-        self._closed_ports = ClosedPorts(
+        self._closed_ports = ClosedPortScanner(
             lambda: self.assigned.mirror, self.tasks.pids, self.session.describe, self.clock
         )
         self._team_limits = TeamLimitWatcher(
@@ -373,8 +373,8 @@ class JoinedNode:
             self.record.node_id,
             lambda: self.assigned.mirror.every(types.Volume),
             self._volumes_changed,
-            lambda volume, start: protect_copy(self.volumes, volume, start, self._parts.clock),
-            ComparedCopies(self.volumes, self.clock),
+            lambda volume, start: save_copy_if_newer(self.volumes, volume, start, self._parts.clock),
+            ChecksumResponder(self.volumes, self.clock),
         )
         add_NodeCopiesServicer_to_server(copies, server.server)
 

@@ -25,7 +25,7 @@ from agent.plugins.launch import PluginLaunch, PluginPaths
 from agent.runtime.interface import ContainerPhase
 from agent.volumes.mounting import is_mounted
 from agent.volumes.plugins.drivers import probe
-from agent.volumes.plugins.protocol import Endpoint, masks_of, sanitize_message
+from agent.volumes.plugins.protocol import Endpoint, masks_for_secrets, sanitize_message
 
 log = logging.getLogger(__name__)
 
@@ -134,7 +134,7 @@ class ManagedPlugin:
             exited = await waiting
         finally:
             await cancel_and_wait(waiting)
-        line = await last_line(self._paths.log, masks_of(endpoint.secrets).hide)
+        line = await last_line(self._paths.log, masks_for_secrets(endpoint.secrets).hide)
         return f"exited with code {exited.exit_code}: {line}".removesuffix(": ")
 
     def _endpoint(self, plugin: Plugin) -> Endpoint:

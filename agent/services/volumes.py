@@ -25,11 +25,11 @@ from swarm.v1.types_pb2 import BackupSet
 from agent.host.disk import disk_error, within_room
 from agent.host.trash import TRASH
 from agent.volumes import archive
-from agent.volumes.inventory import is_empty, is_named
+from agent.volumes.inventory import is_empty, is_named_volume
 from agent.volumes.replication.backups import VolumeBackups
 from agent.volumes.replication.earlier_copies import earlier_copy
 from agent.volumes.replication.freezing import Freezer, Frozen
-from agent.volumes.replication.generations import activate, superseded_name
+from agent.volumes.replication.generations import put_chosen_files_into_use, superseded_name
 from agent.volumes.replication.snapshots import CONTENT, snapshot
 from agent.volumes.replication.together import capture_with_other_nodes
 from agent.volumes.reports import list_volumes
@@ -60,7 +60,7 @@ class NodeVolumesService(NodeVolumesServicer):
         return response
 
     async def _add_services(self, response: node.ListNodeVolumesResponse) -> None:
-        named = {each.spec.name: each for each in response.volumes if is_named(each.spec.name)}
+        named = {each.spec.name: each for each in response.volumes if is_named_volume(each.spec.name)}
         try:
             users = await self.users(list(named)) if named else dispatcher.VolumeUsers()
         except SwarmError:
@@ -204,7 +204,7 @@ class NodeVolumesService(NodeVolumesServicer):
                 raise DeadlineExceeded("the tasks did not stop; the volume was left as it was") from error
             # Otherwise the first task on a new primary node would supersede the restored contents.
             if volume.spec.name == name:
-                await activate(volumes, volume, volume.home.node_id, self.clock)
+                await put_chosen_files_into_use(volumes, volume, volume.home.node_id, self.clock)
             async with volumes.lock_unused_local(name):
                 kept = await volumes.change_on_disk(self._replace, name, content, restored)
         yield control.VolumeTransfer(end=size, aside=kept)

@@ -72,7 +72,7 @@ def tasks_with_expected_ports(mirror: Mirror) -> Iterator[tuple[str, ExpectedPor
 
 
 @dataclass(eq=False)
-class ClosedPorts:
+class ClosedPortScanner:
     """Finds the running tasks that do not listen on their expected ports.
 
     `pids` returns the processes of the running tasks, by task id. `changed` is called when `reports` has changed."""

@@ -39,7 +39,7 @@ from agent.containers.traffic import count_traffic, has_sent_data
 from agent.tasks.events import Report
 from agent.tasks.inheritance import inherited_volume_names
 from agent.volumes import guard
-lazy from agent.volumes.additions import Inventory, take_inventory
+lazy from agent.volumes.additions import DataFiles, list_data_files
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ class DataChangeTracker:
         self._fingerprints_before: dict[Path, str] = {}  # fingerprints; empty if there is nothing to compare
         self._snapshots: dict[str, str] = {}  # by volume
         self._namespace: Path | None = None  # the task's network namespace, if all clients must come through it
-        self._files_before: dict[_Place, Inventory] | None = None  # set while it may only have added files
+        self._files_before: dict[_Place, DataFiles] | None = None  # set while it may only have added files
         self._has_only_added = False
         self._snapshot_problem = ""
 
@@ -193,7 +193,9 @@ class DataChangeTracker:
         earlier, has_only_added = self._files_before, False
         if earlier is not None:
             with suppress(OSError, SwarmError):
-                has_only_added = all([(await take_inventory(*place)).only_adds_to(earlier[place]) for place in earlier])
+                has_only_added = all(
+                    [(await list_data_files(*place)).only_adds_to(earlier[place]) for place in earlier]
+                )
         self._record_only_added(has_only_added=has_only_added)
 
     def _record_only_added(self, *, has_only_added: bool) -> None:
@@ -302,15 +304,15 @@ def data_outcome(
     return types.DATA_OUTCOME_CHANGED
 
 
-async def _scan_files(places: Iterable[_Place]) -> tuple[dict[Path, str], dict[_Place, Inventory]]:
+async def _scan_files(places: Iterable[_Place]) -> tuple[dict[Path, str], dict[_Place, DataFiles]]:
     """Returns the fingerprint and the file inventory of each path.
 
     Each path is listed only once, because the service is down meanwhile."""
-    from agent.volumes.upgrades import fingerprint_and_inventory  # most hosts never need it
+    from agent.volumes.upgrades import fingerprint_and_data_files  # most hosts never need it
 
     fingerprints, inventories = {}, {}
     for path, target in places:
-        fingerprints[path], inventories[path, target] = await fingerprint_and_inventory(path, target)
+        fingerprints[path], inventories[path, target] = await fingerprint_and_data_files(path, target)
     return fingerprints, inventories
 
 

@@ -36,7 +36,7 @@ class _File(NamedTuple):
         return _decompress(self.stored, self.reference.name) if self.reference.gzip else self.stored
 
 
-def open_store(directory: Path) -> None:
+def mount_secrets_tmpfs(directory: Path) -> None:
     """Mounts the tmpfs for secrets and configs at `directory`. It stays until the host restarts. Raises InternalError."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)

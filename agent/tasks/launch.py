@@ -40,7 +40,7 @@ from agent.tasks.host import TaskHost
 from agent.tasks.pods import pod_id
 from agent.volumes.plugins.protocol import PluginDown
 from agent.volumes.project_quotas import limit_size
-from agent.volumes.replication.generations import activate
+from agent.volumes.replication.generations import put_chosen_files_into_use
 from agent.volumes.store import SHARED_PREFIX
 
 NETWORK_TIMEOUT = 20.0  # seconds to wait for the node's networks
@@ -228,7 +228,7 @@ class TaskLaunch(Launch):
         if plugin := plugin_of(spec):
             await self._wait_for_plugin(plugin, volume.name)
         if (known := objects.volume_named(volume.name)) is not None:  # it may have been declared after the service
-            await activate(volumes, known, self._task.node_id, self.backends.clock)
+            await put_chosen_files_into_use(volumes, known, self._task.node_id, self.backends.clock)
         if not binds(volume.options.spec):  # the mount may say that a declared volume is a cache
             await volumes.expected.discard(volume.name)
         await super().provide_volume(volume, spec, content)

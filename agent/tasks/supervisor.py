@@ -388,13 +388,13 @@ class TaskSupervisor:
         ]
         return least_used_partner(partners, siblings, self._backends.directories)
 
-    def by_image(self) -> Counter[str]:
+    def count_by_image(self) -> Counter[str]:
         """Number of unfinished tasks, by the digest of their image."""
         return Counter(
             each.status.container.image_digest for each in self.workers.values() if not each.machine.finished
         )
 
-    def by_state(self) -> Counter[str]:
+    def count_by_state(self) -> Counter[str]:
         """Number of tasks in each observed state, by its lower-case name."""
         return Counter(
             types.TaskState.Name(worker.machine.state).removeprefix("TASK_STATE_").lower()

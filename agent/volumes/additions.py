@@ -13,12 +13,12 @@ from typing import NamedTuple
 
 from swarm.specs.storage.writers import is_data_file
 
-from agent.volumes.file_lists import read_files
+from agent.volumes.file_lists import read_file_list
 
 _JOURNAL = re.compile(r"(^|[/._-])(wal|journal)([/._-]?\d*$|/)|(^|/)\d+\.log$", re.IGNORECASE)
 
 
-class Inventory(NamedTuple):
+class DataFiles(NamedTuple):
     """The data files below a path, and the journal files among them.
 
     Each file is represented by a hash of its name, inode and mtime. So a change of its owner does not show."""
@@ -26,19 +26,19 @@ class Inventory(NamedTuple):
     files: frozenset[int]
     journals: frozenset[int]
 
-    def only_adds_to(self, earlier: Inventory) -> bool:
+    def only_adds_to(self, earlier: DataFiles) -> bool:
         """Whether all files of `earlier` are unchanged, and no journal file is new."""
         return earlier.files <= self.files and self.journals <= earlier.journals
 
 
-async def take_inventory(path: Path, target: str) -> Inventory:
+async def list_data_files(path: Path, target: str) -> DataFiles:
     """Lists the data files below `path`. Raises OSError, SwarmError.
 
     `target` is where the container mounts `path`. A file's path in the container decides whether it is a data file."""
-    return await read_files(path, lambda records: inventory_of(records(), target))
+    return await read_file_list(path, lambda records: data_files_from_records(records(), target))
 
 
-def inventory_of(records: Iterable[bytes], target: str) -> Inventory:
+def data_files_from_records(records: Iterable[bytes], target: str) -> DataFiles:
     """Builds an inventory from the records of a file list (see `listing`). `target` is the mount's path in the
     container."""
     files, journals = set[int](), set[int]()
@@ -48,4 +48,4 @@ def inventory_of(records: Iterable[bytes], target: str) -> Inventory:
             files.add(identity := hash((name, version.partition(":")[0], time)))
             if _JOURNAL.search(name):
                 journals.add(identity)
-    return Inventory(frozenset(files), frozenset(journals))
+    return DataFiles(frozenset(files), frozenset(journals))

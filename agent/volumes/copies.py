@@ -43,7 +43,7 @@ from agent.volumes import file_lists, unfinished
 from agent.volumes.retention import SHRINK_THRESHOLD, EarlierCopy, copies_to_keep
 
 if TYPE_CHECKING:
-    from agent.volumes.blocks.spares import Spares
+    from agent.volumes.blocks.spares import SpareFiles
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +54,7 @@ IN_FLIGHT = 1 << 20  # bytes that rsync may still write after a check of the fre
 MAX_RESERVED_INODES = 10_000
 _CONTENT, _ABOUT, _SIZE, _EARLIER, _SPARES = "content", "about", "size", "earlier", "spares"
 _COMPARISON = "comparison"
-About = CopyTransfer.Start  # the metadata of a volume's contents or of a copy
+VolumeMetadata = CopyTransfer.Start  # the metadata of a volume's contents or of a copy
 
 
 class CopyStore:
@@ -71,14 +71,14 @@ class CopyStore:
         self._interrupted: set[str] = set()  # those whose last pass has not finished
         self._unverified: set[str] = set()  # those whose `incoming` may have unverified files
         self._passes: dict[str, asyncio.Task[object] | None] = {}  # by volume: the pass that has its lock
-        self._spares: dict[str, Spares] = {}
-        self._waiting: dict[str, About] = {}  # by volume: finished copies that wait for the rest of their set
+        self._spares: dict[str, SpareFiles] = {}
+        self._waiting: dict[str, VolumeMetadata] = {}  # by volume: finished copies that wait for the rest of their set
         self._sessions: dict[str, str] = {}  # see `ComparisonRecord.session`
         self._completing, self._completing_lock = volumes / ".copies-completing", asyncio.Lock()
 
-    def all_metadata(self) -> Sequence[About]:
+    def all_metadata(self) -> Sequence[VolumeMetadata]:
         """The metadata of this node's complete copies, sorted by volume."""
-        found = (read_about(place / "complete" / _ABOUT) for place in sorted(self._directory.glob("*")))
+        found = (read_metadata(place / "complete" / _ABOUT) for place in sorted(self._directory.glob("*")))
         return [about for about in found if about is not None]
 
     def names(self) -> list[str]:
@@ -101,14 +101,14 @@ class CopyStore:
         bytes."""
         found = []
         for name in await asyncio.to_thread(self.names):
-            about = self.metadata(name) or About()
+            about = self.metadata(name) or VolumeMetadata()
             size = await self.size(name) if sizes else None
             found.append(StoredCopy(name=name, size_bytes=size, volume_id=about.volume_id, generation=about.generation))
         return found
 
-    def metadata(self, volume: str) -> About | None:
+    def metadata(self, volume: str) -> VolumeMetadata | None:
         """The metadata of a volume's complete copy. None if there is none."""
-        return read_about(self._directory / volume / "complete" / _ABOUT)
+        return read_metadata(self._directory / volume / "complete" / _ABOUT)
 
     def complete_directory(self, volume: str) -> Path:
         """The directory with the files of the complete copy. A later transfer may remove them, unless the caller is
@@ -134,7 +134,7 @@ class CopyStore:
         """Stores the record of a copy's comparison. Raises OSError, also if the copy was removed."""
         durable.write_atomically(self._directory / volume / _COMPARISON, record.SerializeToString())
 
-    def earlier_copies(self, volume: str) -> Sequence[tuple[About, Path]]:
+    def earlier_copies(self, volume: str) -> Sequence[tuple[VolumeMetadata, Path]]:
         """The retained copies that are older than the complete one, newest first, each with the directory of its files.
 
         A later transfer may remove them, unless the caller is inside `locked`. They share files with other copies through
@@ -142,7 +142,7 @@ class CopyStore:
         if not exists(self.complete_directory(volume)):  # it became a volume, whose writes change the shared files
             return []
         places = (place for _, place in sorted(self._earlier_directories(volume).items(), reverse=True))
-        return [(about, place / _CONTENT) for place in places if (about := read_about(place / _ABOUT)) is not None]
+        return [(about, place / _CONTENT) for place in places if (about := read_metadata(place / _ABOUT)) is not None]
 
     @asynccontextmanager
     async def locked(
@@ -173,7 +173,7 @@ class CopyStore:
         if task := self._passes.pop(volume, None):
             task.cancel()
 
-    async def begin_pass(self, start: About) -> Path:
+    async def begin_pass(self, start: VolumeMetadata) -> Path:
         """Prepares the incoming copy for an rsync pass, and returns the directory that rsync writes to.
 
         The caller is inside `locked`. Raises SwarmError."""
@@ -184,12 +184,12 @@ class CopyStore:
                 f"the transfer of the volume {start.volume} was interrupted on the receiving node; it will be retried"
             )
         incoming = self._directory / start.volume / "incoming"
-        before = read_about(incoming / _ABOUT)
+        before = read_metadata(incoming / _ABOUT)
         # Also if a pass stopped while it linked the files or removed an older copy.
         if before is None or before.HasField("contents_at") or not await self._resume_incoming(start.volume):
             await _remove_copy(incoming)
             self._unverified.discard(start.volume)
-            if (self.metadata(start.volume) or About()).moment != self.spare_files(start.volume).moment:
+            if (self.metadata(start.volume) or VolumeMetadata()).moment != self.spare_files(start.volume).moment:
                 self.spare_files(start.volume).moment = ""
         self._trusted.add(start.volume)
         self._interrupted.add(start.volume)
@@ -225,12 +225,12 @@ class CopyStore:
             return False
         return True
 
-    def spare_files(self, volume: str) -> Spares:
+    def spare_files(self, volume: str) -> SpareFiles:
         """The older versions of the volume's large files, which are reused as the targets of patches. The caller is
         inside `locked`."""
-        from agent.volumes.blocks.spares import Spares
+        from agent.volumes.blocks.spares import SpareFiles
 
-        return self._spares.setdefault(volume, Spares(self._directory / volume / _SPARES))
+        return self._spares.setdefault(volume, SpareFiles(self._directory / volume / _SPARES))
 
     async def drop_spares(self, volume: str) -> None:
         """Removes the volume's spare files, so that later rounds build only on the complete copy.
@@ -268,7 +268,7 @@ class CopyStore:
             if not exists(incoming / _ABOUT):
                 if exists(complete):  # not rsync's --link-dest, which follows symbolic links out of the volume
                     await link_tree(complete, incoming / _CONTENT, timeout=SYNC_TIMEOUT)
-                await run_shielded(asyncio.to_thread(write_about, incoming / _ABOUT, About(volume=volume)))
+                await run_shielded(asyncio.to_thread(write_metadata, incoming / _ABOUT, VolumeMetadata(volume=volume)))
             with new.open("wb") as listing:
                 async for chunk in chunks:
                     listing.write(file_lists.decompress_chunk(chunk))
@@ -277,7 +277,7 @@ class CopyStore:
             await self.writable_bytes(volume)  # raises a clear error if the cause is a full disk
             raise disk_error(error, place) from error
 
-    async def finish_pass(self, start: About, *, partial: bool = False) -> None:
+    async def finish_pass(self, start: VolumeMetadata, *, partial: bool = False) -> None:
         """Records a successful rsync pass. The last pass of a round makes the incoming copy the complete one.
 
         If the volume belongs to a copy set, its new copy waits for `complete_together` instead. The caller is inside
@@ -306,7 +306,7 @@ class CopyStore:
             raise disk_error(error, place) from error
         await self._clean_up_replaced_copy(start, size)
 
-    def copy_waiting_for_set(self, volume: str, set_round: str) -> About:
+    def copy_waiting_for_set(self, volume: str, set_round: str) -> VolumeMetadata:
         """The metadata of a copy that has arrived in the round `set_round`, and waits for the other volumes of its copy
         set.
 
@@ -353,17 +353,17 @@ class CopyStore:
 
     def _make_set_complete(self) -> None:
         set_round = self._completing.read_bytes().decode()
-        incoming = {name: read_about(self._directory / name / "incoming" / _ABOUT) for name in self.names()}
+        incoming = {name: read_metadata(self._directory / name / "incoming" / _ABOUT) for name in self.names()}
         self._make_incoming_complete(
             [name for name, about in incoming.items() if about and about.set_round == set_round]
         )
         self._completing.unlink()
 
-    async def _write_metadata_and_sync(self, start: About) -> int:
+    async def _write_metadata_and_sync(self, start: VolumeMetadata) -> int:
         """Writes the final metadata of the incoming copy, and syncs the copy to disk. Returns its size. Raises
         OSError."""
         incoming = self._directory / start.volume / "incoming"
-        await run_shielded(asyncio.to_thread(write_about, incoming / _ABOUT, start))
+        await run_shielded(asyncio.to_thread(write_metadata, incoming / _ABOUT, start))
         size = await _size_of_copy(incoming)
         await self._sync_incoming(start.volume)
         return size
@@ -387,7 +387,7 @@ class CopyStore:
         for place in places:
             durable.sync(place)
 
-    async def _clean_up_replaced_copy(self, new: About, size: int) -> None:
+    async def _clean_up_replaced_copy(self, new: VolumeMetadata, size: int) -> None:
         """Retains the copy that `new` has replaced, or removes it if `retention` does not need it."""
         replaced = self._directory / new.volume / "incoming"
         try:
@@ -397,10 +397,10 @@ class CopyStore:
         await _remove_copy(replaced)
         await self._prune_if_low_on_space(new.volume)
 
-    async def _keep_as_earlier_copy(self, new: About, replaced: Path, new_size: int) -> None:
+    async def _keep_as_earlier_copy(self, new: VolumeMetadata, replaced: Path, new_size: int) -> None:
         """Retains the `replaced` copy as an earlier copy, and removes the earlier copies that have expired. Raises
         OSError."""
-        about, now = read_about(replaced / _ABOUT), seconds_of(new.contents_at)
+        about, now = read_metadata(replaced / _ABOUT), seconds_of(new.contents_at)
         if about is None or not exists(replaced / _CONTENT):
             return
         size, directory = await _size_of_copy(replaced), replaced.with_name(_EARLIER)
@@ -415,7 +415,7 @@ class CopyStore:
     def _earlier_directories(self, volume: str) -> dict[EarlierCopy, Path]:
         found = {}
         for place in (self._directory / volume / _EARLIER).glob("*_*_*"):
-            if (about := read_about(place / _ABOUT)) is not None:
+            if (about := read_metadata(place / _ABOUT)) is not None:
                 number, size, replaced_at = map(int, place.name.split("_"))
                 found[EarlierCopy(number, seconds_of(about.contents_at), size, replaced_at)] = place
         return found
@@ -492,14 +492,14 @@ def copy_target_ids(volume: types.Volume) -> tuple[str, ...]:
     return tuple(id_ for id_ in dict.fromkeys(ids) if id_ and id_ != volume.home.node_id)
 
 
-def read_about(path: Path) -> About | None:
+def read_metadata(path: Path) -> VolumeMetadata | None:
     """Reads the metadata file of a volume or a copy. None if the file is missing or unreadable."""
     try:
-        return About.FromString(path.read_bytes())
+        return VolumeMetadata.FromString(path.read_bytes())
     except OSError, DecodeError:
         return None
 
 
-def write_about(path: Path, about: About) -> None:
+def write_metadata(path: Path, about: VolumeMetadata) -> None:
     """Writes the metadata of a copy, which is on the disk when this returns. Raises OSError."""
     durable.write_atomically(path, about.SerializeToString())

@@ -28,7 +28,7 @@ CHECK_INTERVAL = 30.0  # seconds between two looks at the disk, while volumes ar
 LOW_SPACE_RESERVES = 2  # a disk runs short if it has less than so many times its reserve left
 
 
-class Discarder:
+class AnonymousVolumeCleaner:
     """Removes the anonymous volumes that the managers have discarded, or whose retention period has ended."""
 
     def __init__(self, store: VolumeStore, clock: Clock) -> None:

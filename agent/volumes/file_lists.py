@@ -26,7 +26,7 @@ from swarm.host.process import CommandFailed, kill_group, run, start_helper
 from swarm.host.python import python
 
 from agent.host.disk import remove_tree
-from agent.volumes.listing import PATH_GONE_ERRNOS, Settled, records
+from agent.volumes.listing import PATH_GONE_ERRNOS, SettledFiles, read_records
 from agent.volumes.listing import record as record_of
 
 TIMEOUT = 3600.0
@@ -42,7 +42,7 @@ comm -z -3 "$3.wanted" "$3.found" > "$3"
 """
 
 
-async def write_list(source: Path, settled: Settled, listing: IO[bytes]) -> None:
+async def write_list(source: Path, settled: SettledFiles, listing: IO[bytes]) -> None:
     """Overwrites the file `listing` with the list of all files below `source`. Raises SwarmError."""
     words = *_LISTING, "list", str(source), str(listing.fileno()), repr(settled.before), *map(str, settled.but)
     done = await run(words, timeout=TIMEOUT, check=False, pass_fds=[listing.fileno()])
@@ -50,18 +50,18 @@ async def write_list(source: Path, settled: Settled, listing: IO[bytes]) -> None
         raise InternalError(f"the files of {source} cannot be listed: {done.complaint}")
 
 
-async def read_files[T](path: Path, read: Callable[[Callable[[], Iterable[bytes]]], T]) -> T:
+async def read_file_list[T](path: Path, read: Callable[[Callable[[], Iterable[bytes]]], T]) -> T:
     """Lists a directory or a single file once, passes the list to `read`, and returns its result. Raises OSError,
     SwarmError.
 
     `read` gets a function that returns the list's records, so that it can iterate over them several times."""
-    settled = Settled(math.inf)
+    settled = SettledFiles(math.inf)
     if not await asyncio.to_thread(path.is_dir):
         only = record_of(b"", await asyncio.to_thread(path.stat), settled).removesuffix(b"\0")
         return read(lambda: [only])
     with tempfile.TemporaryFile() as listed:
         await write_list(path, settled, listed)
-        return await asyncio.to_thread(read, partial(records, listed.fileno()))
+        return await asyncio.to_thread(read, partial(read_records, listed.fileno()))
 
 
 async def largest_files(source: Path, min_bytes: int, count: int) -> list[bytes]:
@@ -198,4 +198,4 @@ def _remove_unlisted_files(differences: Path, tree: Path) -> list[Path]:
 
 def _read_records(listing: Path) -> Iterator[str]:
     with listing.open("rb") as stream:
-        yield from map(os.fsdecode, records(stream.fileno()))
+        yield from map(os.fsdecode, read_records(stream.fileno()))

@@ -57,7 +57,7 @@ def now() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-def read(run: Path) -> dict[str, GuardedLease]:
+def read_leases(run: Path) -> dict[str, GuardedLease]:
     """Reads the leases from the file in the directory `run`. The keys are container ids."""
     try:
         return {id_: GuardedLease(*entry) for id_, entry in json.loads((run / FILE).read_text()).items()}
@@ -67,7 +67,7 @@ def read(run: Path) -> dict[str, GuardedLease]:
 
 def has_expired(run: Path, container_id: str) -> bool:
     """Whether the container's lease has expired, so that the guard process kills it."""
-    entry = read(run).get(container_id)
+    entry = read_leases(run).get(container_id)
     return entry is not None and entry.until <= now()
 
 
@@ -75,7 +75,7 @@ def has_processes(container_id: str, entry: GuardedLease) -> bool:
     return not cgroups.is_empty(cgroups.hierarchies(), entry.cgroup_parent, container_id)
 
 
-def write(run: Path, entries: Mapping[str, GuardedLease]) -> None:
+def write_leases(run: Path, entries: Mapping[str, GuardedLease]) -> None:
     """Atomically replaces the file of leases in the directory `run`. Raises OSError."""
     new = run / f"{FILE}.new"
     new.write_text(json.dumps(entries))
@@ -92,13 +92,13 @@ def is_running(run: Path) -> bool:
         return False
 
 
-async def guard(run: Path, is_asked_to_stop: Callable[[], bool] = lambda: False) -> None:
+async def kill_expired_containers(run: Path, is_asked_to_stop: Callable[[], bool] = lambda: False) -> None:
     """Kills the containers whose leases have expired, until the file of leases is empty.
 
     If `is_asked_to_stop`, it returns earlier: when all leases have expired, and their containers have no processes
     left."""
     host = cgroups.hierarchies()
-    while entries := read(run):
+    while entries := read_leases(run):
         is_needed = False
         for id_, entry in entries.items():
             if entry.until > now():
@@ -131,7 +131,7 @@ def main() -> None:
         logs.set_up(name="swarm-guard")
         log.info("the lease guard runs as process %d", os.getpid())
         announce_ready(ready)
-        asyncio.run(guard(run, lambda: bool(caught)))
+        asyncio.run(kill_expired_containers(run, lambda: bool(caught)))
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from swarm.rules import volume_versions
 from swarm.v1.types_pb2 import Contents, ContentsVersion, Term
 
 from agent.host.directory_cache import DirectoryCache
-from agent.volumes.copies import About, read_about, write_about
+from agent.volumes.copies import VolumeMetadata, read_metadata, write_metadata
 
 _SUFFIX = ".about"
 
@@ -37,14 +37,14 @@ class VersionHistory:
         self._directory = directory
         self._new_id = new_id
         self._lock = threading.Lock()
-        self._stored = DirectoryCache(directory, lambda file: read_about(directory / file), _SUFFIX)
+        self._stored = DirectoryCache(directory, lambda file: read_metadata(directory / file), _SUFFIX)
         self._tips: dict[str, tuple[int, int]] = {}  # volume → the branch and position that this process wrote last
 
-    def read(self, name: str) -> About | None:
+    def read(self, name: str) -> VolumeMetadata | None:
         """The volume's metadata, or None if it has none."""
-        return read_about(self._file(name))
+        return read_metadata(self._file(name))
 
-    def all(self) -> Sequence[About]:
+    def all(self) -> Sequence[VolumeMetadata]:
         """The cached metadata of all volumes, sorted by volume. It may include removed volumes. The caller must not
         modify it."""
         return [about for file, about in self._stored.all().items() if file.startswith(".")]
@@ -54,7 +54,7 @@ class VersionHistory:
         self._stored.clear()
         self.all()
 
-    def version_report(self, name: str, about: About, *, in_use: bool) -> Contents:
+    def version_report(self, name: str, about: VolumeMetadata, *, in_use: bool) -> Contents:
         """Builds the report of a volume's version for the managers.
 
         The version of a volume in use advances between two reports, and its copies follow. It must never seem older than
@@ -67,10 +67,10 @@ class VersionHistory:
         return report
 
     @contextmanager
-    def edit_metadata(self, name: str) -> Iterator[About]:
+    def edit_metadata(self, name: str) -> Iterator[VolumeMetadata]:
         """Yields the volume's metadata, which may be blank. Writes it afterwards if it has changed."""
         with self._lock:
-            about = self.read(name) or About()
+            about = self.read(name) or VolumeMetadata()
             before = about.SerializeToString()
             yield about
             try:
@@ -94,7 +94,7 @@ class VersionHistory:
             if about.volume_id or not about.version.branches:
                 self._advance_version(name, about)
 
-    def version_for_copy(self, name: str, *, in_use: bool) -> About:
+    def version_for_copy(self, name: str, *, in_use: bool) -> VolumeMetadata:
         """Returns the metadata, with the version, that a copy or a backup gets. Call this before the files are read.
 
         If the volume is `in_use`, its version advances both before and after. So the result is newer than all earlier
@@ -102,7 +102,9 @@ class VersionHistory:
         with self.edit_metadata(name) as about:
             if in_use or not about.version.branches:
                 self._advance_version(name, about)
-            label = About(volume=name, volume_id=about.volume_id, generation=about.generation, version=about.version)
+            label = VolumeMetadata(
+                volume=name, volume_id=about.volume_id, generation=about.generation, version=about.version
+            )
             if in_use:
                 self._advance_version(name, about)
             return label
@@ -151,7 +153,7 @@ class VersionHistory:
         self._stored.forget(self._file(name).name)
         self._tips.pop(name, None)
 
-    def _advance_version(self, name: str, about: About) -> None:
+    def _advance_version(self, name: str, about: VolumeMetadata) -> None:
         self._ensure_term(about)
         about.compared = False
         about.version.CopyFrom(
@@ -161,20 +163,20 @@ class VersionHistory:
         )
         self._tips[name] = about.version.branches[-1].id, about.version.branches[-1].position
 
-    def _ensure_term(self, about: About) -> None:
+    def _ensure_term(self, about: VolumeMetadata) -> None:
         if not volume_versions.has_version(about):
             about.version.term.CopyFrom(Term(series=self._new_id(), number=1))
 
-    def _was_advanced_by_this_process(self, name: str, about: About) -> bool:
+    def _was_advanced_by_this_process(self, name: str, about: VolumeMetadata) -> bool:
         branches = about.version.branches
         return bool(branches) and (branches[-1].id, branches[-1].position) == self._tips.get(name)
 
     def _file(self, name: str) -> Path:
         return self._directory / f".{name}{_SUFFIX}"
 
-    def _write(self, name: str, about: About) -> None:
+    def _write(self, name: str, about: VolumeMetadata) -> None:
         try:
-            write_about(self._file(name), about)
+            write_metadata(self._file(name), about)
         except OSError as error:
             if not is_disk_full(error) or not exists(self._file(name)):
                 raise

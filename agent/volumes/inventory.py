@@ -75,7 +75,7 @@ class VolumeInventory(VolumeUses):
         return is_directory(self._spec(name))
 
     def was_used_by_task(self, name: str) -> bool:
-        return is_named(name) and exists(self._used_file(name))
+        return is_named_volume(name) and exists(self._used_file(name))
 
     def data_volumes(self) -> list[types.UsedVolume]:
         """Describes the named volumes that store data on this node, the most recently used first. Reads files.
@@ -211,7 +211,7 @@ class VolumeInventory(VolumeUses):
         return next(noted, self.path(name)).stat().st_mtime
 
 
-def is_named(name: str) -> bool:
+def is_named_volume(name: str) -> bool:
     """Whether a user chose the name of the volume."""
     return bool(_REPORTED.fullmatch(name))
 

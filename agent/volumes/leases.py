@@ -172,30 +172,30 @@ class Leases:
             group.create_task(self._stand_in_for_guard())
             while True:
                 await self.refresh_guard()
-                await self._listed.wait_until(lambda: guard.read(self._run))
+                await self._listed.wait_until(lambda: guard.read_leases(self._run))
                 await sleep_about(CLEANUP_INTERVAL)
 
     async def _stand_in_for_guard(self) -> None:
         """Kills the containers with expired leases from this process, whenever the guard process could not be started."""
         while True:
             await self._guard_failed.wait()
-            await guard.guard(self._run)
+            await guard.kill_expired_containers(self._run)
             self._guard_failed.clear()
 
     async def refresh_guard(self) -> None:
         """If any container has a lease, updates the list of the guard process and restarts that process if it has died."""
-        if guard.read(self._run):
+        if guard.read_leases(self._run):
             await self._update_guard()
 
     async def _update_guard(self) -> None:
         async with self._writing:
             users = await asyncio.to_thread(self._users)
-            before = guard.read(self._run)
+            before = guard.read_leases(self._run)
             entries = guard_entries(
                 leases_by_container(self._volumes(), users, self._tasks()), users, self._until, before, self._parent_of
             )
             if entries != before:
-                guard.write(self._run, entries)
+                guard.write_leases(self._run, entries)
                 self._listed.beat()
             if entries and not guard.is_running(self._run):
                 words = python("-m", guard.MODULE, str(self._run.absolute()))

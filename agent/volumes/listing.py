@@ -4,7 +4,7 @@ A list has one record `VERSION TIME PATH` for each name, ended by a zero byte. P
 path. VERSION is the inode and its ctime, which no process can set. TIME is the mtime of a regular file, or else the letter of
 the file's type, as `find` prints them.
 
-A file is *settled* if any further change must give it a new ctime (`capture.settle`). A file that was written very
+A file is *settled* if any further change must give it a new ctime (`capture.sync_running_writes`). A file that was written very
 recently is not. It has a new random VERSION in each list, so it always appears to have changed.
 
 The work on each file runs in separate processes (`main`), so that several cores can share it.
@@ -23,7 +23,7 @@ _CHUNK_BYTES = 1 << 20
 PATH_GONE_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
-class Settled(NamedTuple):
+class SettledFiles(NamedTuple):
     """Says which files are settled: any further change gives them a new ctime. By default, no file is settled."""
 
     before: float = 0.0  # those with a lower ctime
@@ -108,25 +108,25 @@ def is_inside(path: bytes) -> bool:
     return not {b"", b".", b".."} & set(path.split(b"/")) and b"\0" not in path
 
 
-def version(status: os.stat_result) -> bytes:
+def file_version(status: os.stat_result) -> bytes:
     """A text that changes with each change of the file: its inode and its ctime."""
     return b"%d:%d.%09d0" % (status.st_ino, *divmod(status.st_ctime_ns, 10**9))
 
 
-def record(path: bytes, status: os.stat_result, settled: Settled) -> bytes:
+def record(path: bytes, status: os.stat_result, settled: SettledFiles) -> bytes:
     """A file's entry in a list: its version, time and path, and a zero byte."""
     if stat.S_ISREG(status.st_mode):
         time = b"%d.%09d0" % divmod(status.st_mtime_ns, 10**9)
     else:
         time = stat.filemode(status.st_mode)[0].encode()
     return b"%b %b %b\0" % (
-        version(status) if settled.includes(status) else os.urandom(16).hex().encode(),
+        file_version(status) if settled.includes(status) else os.urandom(16).hex().encode(),
         time,
         path,
     )
 
 
-def records(descriptor: int) -> Iterator[bytes]:
+def read_records(descriptor: int) -> Iterator[bytes]:
     """Yields the records of the file list that is open as `descriptor`, without their terminating zero bytes."""
     rest, offset = b"", 0
     while chunk := os.pread(descriptor, _CHUNK_BYTES, offset):
@@ -135,7 +135,7 @@ def records(descriptor: int) -> Iterator[bytes]:
         yield from found
 
 
-def _list_records(root: str, settled: Settled) -> Iterator[bytes]:
+def _list_records(root: str, settled: SettledFiles) -> Iterator[bytes]:
     """Yields a record for the root and for everything below it.
 
     A file that vanishes meanwhile is left out. Its directory then has a new ctime."""
@@ -151,7 +151,7 @@ type _EntriesByDirectory = dict[bytes, list[tuple[bytes, int, int]]]  # director
 def _load_part_of_list(descriptor: int, index: int, shares: int) -> _EntriesByDirectory:
     """Loads part number `index` of a file list that is divided into `shares` equal parts, one for each process."""
     known: _EntriesByDirectory = {}
-    for number, each in enumerate(records(descriptor)):
+    for number, each in enumerate(read_records(descriptor)):
         if number // 1000 % shares == index:
             listed, _, path = each.split(b" ", 2)
             parent, name = split(path)
@@ -183,12 +183,14 @@ def _find_changed_paths(root: str, known: _EntriesByDirectory) -> Iterator[bytes
 
 def main(command: str, root: str, descriptor: str, *arguments: str) -> None:
     """* `list ROOT DESCRIPTOR BEFORE [INODE...]` writes a list to the descriptor. The last arguments are those of
-      `Settled`.
+      `SettledFiles`.
     * `compare ROOT DESCRIPTOR INDEX SHARES` reads a share of a list. For each line of its input, it prints a line with a number
       and then so many bytes: the paths that have changed or are gone. The root is `.` there."""
     if command == "list":
         with open(f"/proc/self/fd/{descriptor}", "wb") as listing:  # noqa: PTH123
-            listing.writelines(_list_records(root, Settled(float(arguments[0]), frozenset(map(int, arguments[1:])))))
+            listing.writelines(
+                _list_records(root, SettledFiles(float(arguments[0]), frozenset(map(int, arguments[1:]))))
+            )
         return
     known = _load_part_of_list(int(descriptor), *map(int, arguments))
     for _ in sys.stdin:

@@ -131,7 +131,7 @@ def is_mounted(path: Path, *, whole: bool = False) -> bool:
     return directory / path.name in mount_points(directory, whole=whole)
 
 
-async def is_dead(path: Path) -> bool:
+async def is_dead_mount(path: Path) -> bool:
     """Whether the process behind the FUSE mount at `path` has exited. False if the mount only hangs, because it may
     recover."""
     with suppress(DeadlineExceeded):
@@ -142,9 +142,9 @@ async def is_dead(path: Path) -> bool:
 
 async def fill_if_empty(image: Path, target: Path) -> None:
     if (await run(["find", target, "-maxdepth", "0", "-empty"], timeout=MOUNT_TIMEOUT)).text:
-        await fill(image, target)
+        await fill_from_image_directory(image, target)
 
 
-async def fill(image: Path, target: Path) -> None:
+async def fill_from_image_directory(image: Path, target: Path) -> None:
     """Copies the content of the directory `image` into `target`. `target` also gets the owner and mode of `image`."""
     await run(["cp", "-a", f"{image}/.", target], timeout=COPY_TIMEOUT)

@@ -42,14 +42,21 @@ from agent.host.disk import chown_tree, discard_tree, exchange, remove_tree, scr
 from agent.host.layout import Directories
 from agent.host.mounting import unmount
 from agent.volumes.accepted import AcceptedOptions
-from agent.volumes.copies import About, CopyStore
+from agent.volumes.copies import CopyStore, VolumeMetadata
 from agent.volumes.expected import ExpectedVolumes
 from agent.volumes.history import VersionHistory
-from agent.volumes.inventory import VolumeInventory, is_empty, is_named
-from agent.volumes.mounting import CHECK_TIMEOUT, COPY_TIMEOUT, check_same_options, fill, is_mounted, mount_volume
+from agent.volumes.inventory import VolumeInventory, is_empty, is_named_volume
+from agent.volumes.mounting import (
+    CHECK_TIMEOUT,
+    COPY_TIMEOUT,
+    check_same_options,
+    fill_from_image_directory,
+    is_mounted,
+    mount_volume,
+)
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.mounts import Kill, PluginVolumes
-from agent.volumes.subpaths import empty_subpath, fill_subpath, release_subpaths
+from agent.volumes.subpaths import fill_subpath, open_empty_subpath, release_subpaths
 
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SHARED_PREFIX = "shared-"  # of the last part in the name of an anonymous volume that sidecars mount too
@@ -187,7 +194,7 @@ class VolumeStore(VolumeInventory):
         name = wanted.name
 
         def fill_from_image() -> bool:
-            with empty_subpath(self.path(name), subpath) as target:
+            with open_empty_subpath(self.path(name), subpath) as target:
                 if target is None or exists(self._restored_marker(name)):
                     return False
                 spec, has_files = self._spec(name), not is_empty(image)
@@ -219,7 +226,7 @@ class VolumeStore(VolumeInventory):
         else:
             self._restored_marker(name).unlink(missing_ok=True)
 
-    def metadata_of_own_volumes(self) -> Sequence[About]:
+    def metadata_of_own_volumes(self) -> Sequence[VolumeMetadata]:
         """The metadata of the volumes whose primary node is or was this one."""
         names = set(self._names())
         return [about for about in self.history.all() if about.volume_id and about.volume in names]
@@ -511,11 +518,11 @@ class VolumeStore(VolumeInventory):
         return self._locks.setdefault(name, asyncio.Lock())
 
     def _mark_as_expected(self, name: str) -> None:
-        if is_named(name) and binds(self._spec(name)):
+        if is_named_volume(name) and binds(self._spec(name)):
             self.expected.add(name)
 
     def _has_version(self, name: str) -> bool:
-        return (is_named(name) and binds(self._spec(name))) or self.history.read(name) is not None
+        return (is_named_volume(name) and binds(self._spec(name))) or self.history.read(name) is not None
 
     def _check_same_options(self, wanted: types.VolumeSpec) -> None:
         """Raises FailedPrecondition if the existing volume differs from the wanted one.
@@ -560,7 +567,7 @@ class VolumeStore(VolumeInventory):
             content = directory / "new"
             content.mkdir(mode=0o755)
             if image is not None:
-                await fill(image, content)
+                await fill_from_image_directory(image, content)
             if owner := owner_of(spec):
                 await chown_tree(content, *owner, timeout=COPY_TIMEOUT)
             if mode:
@@ -570,7 +577,7 @@ class VolumeStore(VolumeInventory):
             await run_shielded(asyncio.to_thread(self._write_spec, spec))
             if (lost := self.history.read(spec.name)) is not None and lost.version.branches:
                 self.history.forget(spec.name)  # its files were deleted, and the new ones must not pass for them
-            if standalone and is_named(spec.name):
+            if standalone and is_named_volume(spec.name):
                 self._standalone_marker(spec.name).touch()
             self._restored_marker(spec.name).unlink(missing_ok=True)
             content.rename(self.path(spec.name))

@@ -61,7 +61,7 @@ def create_subpath(volume: Path, subpath: str) -> None:
 
 
 @contextmanager
-def empty_subpath(volume: Path, subpath: str) -> Iterator[Path | None]:
+def open_empty_subpath(volume: Path, subpath: str) -> Iterator[Path | None]:
     """Yields a path to the empty directory `subpath` that no container can redirect.
 
     Yields None if the directory is missing or has files."""
@@ -82,7 +82,7 @@ def has_nothing_at(volume: Path, subpath: str) -> bool:
         os.close(open_beneath(volume, subpath))
     except FileNotFoundError:
         return True
-    with empty_subpath(volume, subpath) as place:
+    with open_empty_subpath(volume, subpath) as place:
         return place is not None
 
 

@@ -17,8 +17,8 @@ from swarm.host import durable
 from swarm.host.paths import exists
 
 from agent.host.disk import make_room, within_room
-from agent.volumes.additions import Inventory, inventory_of
-from agent.volumes.file_lists import read_files
+from agent.volumes.additions import DataFiles, data_files_from_records
+from agent.volumes.file_lists import read_file_list
 from agent.volumes.replication.capture import Limits, Quiesce, capture_together, has_reflinks
 from agent.volumes.replication.generations import superseded_name
 from agent.volumes.replication.snapshots import CONTENT
@@ -38,12 +38,14 @@ async def fingerprint(path: Path) -> str:
     """A digest that changes if any file below `path` changes. Raises OSError, SwarmError.
 
     It ignores the times of directories, so a lock file that was created and removed again does not change it."""
-    return await read_files(path, lambda records: _fingerprint_of_records(records()))
+    return await read_file_list(path, lambda records: _fingerprint_of_records(records()))
 
 
-async def fingerprint_and_inventory(path: Path, target: str) -> tuple[str, Inventory]:
-    """The results of `fingerprint` and `take_inventory`, from one list of the files. Raises OSError, SwarmError."""
-    return await read_files(path, lambda records: (_fingerprint_of_records(records()), inventory_of(records(), target)))
+async def fingerprint_and_data_files(path: Path, target: str) -> tuple[str, DataFiles]:
+    """The results of `fingerprint` and `list_data_files`, from one list of the files. Raises OSError, SwarmError."""
+    return await read_file_list(
+        path, lambda records: (_fingerprint_of_records(records()), data_files_from_records(records(), target))
+    )
 
 
 def _fingerprint_of_records(records: Iterable[bytes]) -> str:

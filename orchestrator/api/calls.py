@@ -37,8 +37,8 @@ from orchestrator.core.consensus import Consensus
 from orchestrator.core.services.gate import check_transaction
 from orchestrator.core.store import Change, Snapshot, Store, StoreObject, Transactions
 from orchestrator.core.store.threads import run_lookup, run_scan
-from orchestrator.core.teams.sight import visible_snapshot
-from orchestrator.features.delivery.releases.carrying import ReleaseRunner
+from orchestrator.core.teams.visibility import visible_snapshot
+from orchestrator.features.delivery.releases.runner import ReleaseRunner
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 WRITE_TIMEOUT = 10.0  # seconds to commit

@@ -26,23 +26,23 @@ from orchestrator.api.site_calls import (
 from orchestrator.core.identity import rotation, unlock_key
 from orchestrator.core.identity.authority import Subject, join_token
 from orchestrator.core.identity.certificates import (
-    check_may_allow_snapshots,
-    check_may_save_snapshot,
+    check_may_allow_remote_raft_snapshots,
+    check_may_save_raft_snapshot,
     record_certificate,
     revoke_certificates,
 )
 from orchestrator.core.identity.membership import manager_addresses, require_cluster, split_advertised
-from orchestrator.core.identity.named_proxies import check_unambiguous, remember_names
+from orchestrator.core.identity.named_proxies import check_unambiguous, resolve_proxy_host_names
 from orchestrator.core.identity.signing import new_authority, sign
 from orchestrator.core.images import catalog
 from orchestrator.core.objects import backups
 from orchestrator.core.objects.encryption import check_encryption_change
-from orchestrator.core.services.guard_warnings import console_warnings, trusted_subnet_warnings
+from orchestrator.core.services.guard_warnings import login_without_console_warnings, trusted_subnet_warnings
 from orchestrator.core.services.resuming import restart_updates_after_isolation
-from orchestrator.core.services.routes import check_secrets
+from orchestrator.core.services.routes import check_route_secrets
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
-from orchestrator.core.store.hidden import without_hidden
-from orchestrator.core.teams.sight import hide_private
+from orchestrator.core.store.hidden import without_hidden_fields
+from orchestrator.core.teams.visibility import hide_private_fields
 from orchestrator.features.findings.network.encryption import mesh_progress
 from orchestrator.validation.clusters import check_cleanup_change, check_cluster_spec
 
@@ -60,13 +60,13 @@ class ClusterCalls(Calls):
         self, request: control_pb2.GetClusterRequest, context: Context
     ) -> control_pb2.GetClusterResponse:
         snapshot = await self._read()
-        cluster = without_hidden(require_cluster(snapshot))
+        cluster = without_hidden_fields(require_cluster(snapshot))
         if cluster.feature_level < OLDEST:  # the migration is about to raise it, and clients would refuse the swarm
             raise NotLeader("the leader has not yet converted the data of an earlier version; repeat in a moment")
         response = control_pb2.GetClusterResponse(
             cluster=cluster, rotation=rotation.progress(snapshot), mesh_progress=mesh_progress(snapshot)
         )
-        hide_private([response.cluster], current_peer())
+        hide_private_fields([response.cluster], current_peer())
         return response
 
     async def UpdateCluster(
@@ -78,13 +78,13 @@ class ClusterCalls(Calls):
         old_console, console = map(console_spec, (require_cluster(self.store.snapshot()).spec, request.spec))
         warnings: list[str] = []
         if console.routes and console != old_console:
-            await asyncio.to_thread(check_secrets, self.store.snapshot(), console, old_console)
+            await asyncio.to_thread(check_route_secrets, self.store.snapshot(), console, old_console)
             warnings += await check_proxy_ports(self.store.snapshot(), self.agent_channel)
 
         def decide(snapshot: Snapshot) -> list[Change]:
             cluster = copy_of(require_cluster(snapshot))
-            check_may_allow_snapshots(cluster.spec, request.spec, current_peer())
-            backups.check_swarm_plan(snapshot, cluster.spec, request.spec, current_peer())
+            check_may_allow_remote_raft_snapshots(cluster.spec, request.spec, current_peer())
+            backups.check_swarm_backup_plan(snapshot, cluster.spec, request.spec, current_peer())
             check_acme_change(snapshot, cluster.spec.acme, request.spec.acme)
             check_address_change(snapshot, cluster.spec.proxy, request.spec.proxy)
             check_console_change(snapshot, cluster.spec, request.spec)
@@ -94,7 +94,7 @@ class ClusterCalls(Calls):
             check_cleanup_change(before, request.spec)
             cluster.spec.CopyFrom(_with_kept_settings(before, request.spec))
             check_encryption_change(snapshot, before, cluster.spec)
-            for named in remember_names(cluster, snapshot.nodes):
+            for named in resolve_proxy_host_names(cluster, snapshot.nodes):
                 check_unambiguous(named)
             check_proxy_constraints(snapshot, cluster)
             cluster.meta.version = request.version
@@ -108,9 +108,11 @@ class ClusterCalls(Calls):
         warnings += trusted_subnet_warnings(after, added)
         warnings += constraint_warnings(after, old_proxy)
         if console != old_console:
-            warnings += console_warnings(after, (service.spec for service in after.services.routed()))
+            warnings += login_without_console_warnings(after, (service.spec for service in after.services.routed()))
             await self.until_served(console)
-        return control_pb2.UpdateClusterResponse(cluster=without_hidden(require_written(written)), warnings=warnings)
+        return control_pb2.UpdateClusterResponse(
+            cluster=without_hidden_fields(require_written(written)), warnings=warnings
+        )
 
     async def GetJoinTokens(
         self, request: control_pb2.GetJoinTokensRequest, context: Context
@@ -210,7 +212,7 @@ class ClusterCalls(Calls):
     ) -> AsyncIterator[control_pb2.SnapshotChunk]:
         from orchestrator.api.images import saving  # loads tarfile
 
-        check_may_save_snapshot(require_cluster(await self._read()), current_peer())
+        check_may_save_raft_snapshot(require_cluster(await self._read()), current_peer())
         async for data in self.save_snapshot():
             yield control_pb2.SnapshotChunk(data=data)
         snapshot = self.store.snapshot()

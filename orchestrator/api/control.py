@@ -36,10 +36,10 @@ from orchestrator.api.volumes import moves, promotion
 from orchestrator.core.objects import backups, networks, plain
 from orchestrator.core.queries.lookup import find, find_network, find_node, find_task
 from orchestrator.core.store import Change, Snapshot, kinds
-from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.store.hidden import without_hidden_fields
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.sight import hide_private
-from orchestrator.core.volumes.given_volumes import give_volumes
+from orchestrator.core.teams.visibility import hide_private_fields
+from orchestrator.core.volumes.given_volumes import record_given_volumes
 from orchestrator.core.volumes.patterns import pattern_for
 from orchestrator.validation.clusters import check_node_spec
 from orchestrator.validation.networks import check_network_spec
@@ -68,7 +68,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
 
     async def ListNodes(self, request: control_pb2.ListRequest, context: Context) -> control_pb2.ListNodesResponse:
         found = await self._shown(request, lambda each: lists.list_nodes(each, self.consensus.status(), request))
-        hide_private(found.nodes, current_peer())
+        hide_private_fields(found.nodes, current_peer())
         return found
 
     async def GetNode(self, request: control_pb2.GetRequest, context: Context) -> control_pb2.GetNodeResponse:
@@ -79,7 +79,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
             return response
 
         found = await self._shown(request, show, of_one=True)
-        hide_private([found.node], current_peer())
+        hide_private_fields([found.node], current_peer())
         return found
 
     async def UpdateNode(
@@ -190,7 +190,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
             lambda snapshot: plain.create_object(snapshot, kind, request.spec, ids=self.ids),
             about=request,
         )
-        return control_pb2.ObjectResponse(object=packed(without_hidden(require_written(written))))
+        return control_pb2.ObjectResponse(object=packed(without_hidden_fields(require_written(written))))
 
     async def ListObjects(self, request: control_pb2.ListRequest, context: Context) -> control_pb2.ListObjectsResponse:
         kind = generic.called("ListObjects", request.kind)
@@ -200,7 +200,9 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         kind = generic.called("GetObject", request.kind)
 
         def show(snapshot: Snapshot) -> control_pb2.ObjectResponse:
-            return control_pb2.ObjectResponse(object=packed(without_hidden(find(snapshot, kind, request.reference))))
+            return control_pb2.ObjectResponse(
+                object=packed(without_hidden_fields(find(snapshot, kind, request.reference)))
+            )
 
         return await self._shown(request, show, of_one=True)
 
@@ -211,11 +213,11 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         written = await self._write(
             kind.message,
             request.request_id,
-            lambda snapshot: plain.update_on_request(snapshot, kind, request, ids=self.ids),
+            lambda snapshot: plain.update_object_for_user(snapshot, kind, request, ids=self.ids),
             about=request,
         )
         current = written or find(self.store.snapshot(), kind, request.reference)
-        return control_pb2.ObjectResponse(object=packed(without_hidden(current)))
+        return control_pb2.ObjectResponse(object=packed(without_hidden_fields(current)))
 
     async def RemoveObject(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
         kind = generic.called("RemoveObject", request.kind)
@@ -224,7 +226,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
         def decide(snapshot: Snapshot) -> list[Change]:
             found = find(snapshot, kind, request.reference)
             response.id, response.warnings[:] = found.id, plain.removal_warnings(snapshot, kind, found)
-            return plain.remove_on_request(snapshot, kind, found, force=request.force)
+            return plain.remove_object_for_user(snapshot, kind, found, force=request.force)
 
         await self._write(kind.message, request.request_id, decide)
         return response
@@ -351,5 +353,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
 
 
 def _restored(snapshot: Snapshot, report: control_pb2.ReportRestoreRequest) -> list[Change]:
-    rewound = backups.record_rewind(snapshot, report.volume, report.rewind) if report.HasField("rewind") else []
-    return [*give_volumes(snapshot, report.node_id, [report.volume]), *rewound]
+    rewound = (
+        backups.record_restore_from_backup(snapshot, report.volume, report.rewind) if report.HasField("rewind") else []
+    )
+    return [*record_given_volumes(snapshot, report.node_id, [report.volume]), *rewound]

@@ -15,11 +15,11 @@ from swarm.v1.overview_pb2 import ForecastRequest, ForecastResponse
 
 from orchestrator.api.nodes.changes import remove_node
 from orchestrator.core.consensus import ConsensusStatus
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot, Update, copy_of
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.sight import Sight, visible_snapshot
+from orchestrator.core.teams.visibility import VisibilityFilter, visible_snapshot
 from orchestrator.core.volumes.refusals import why_node_cannot_be_removed
 from orchestrator.features.forecast.report import Scenario, forecast, loss_scenario, reboot_scenario, summary
 
@@ -50,10 +50,10 @@ class Forecasts:
         is_kept = request.brief and request.may_be_old
         if is_kept and key in self._kept:
             return ForecastResponse(summary=self._kept[key][1])
-        loop, sight = asyncio.get_running_loop(), Sight(snapshot, caller)
+        loop, visibility = asyncio.get_running_loop(), VisibilityFilter(snapshot, caller)
 
         def sees(type_: str, name: str) -> bool:
-            return not request.stack and sight.sees(type_, name)
+            return not request.stack and visibility.sees(type_, name)
 
         play = partial(forecast, services=services, now=now, sees=sees, is_brief=request.brief)
         found = [
@@ -78,7 +78,7 @@ def _work(snapshot: Snapshot) -> int:
 def _is_reported(snapshot: Snapshot, service: types.Service, request: ForecastRequest) -> bool:
     """Clones and monitoring have no copies of their volumes, and would hide production in the summary."""
     spec = service.spec
-    if request.brief and (clone_owning(snapshot, spec.name) or spec.labels.get(STACK_LABEL) == MONITORING_STACK):
+    if request.brief and (find_owning_clone(snapshot, spec.name) or spec.labels.get(STACK_LABEL) == MONITORING_STACK):
         return False
     if service.removing or spec.task.HasField("one_off"):
         return False

@@ -12,7 +12,7 @@ from orchestrator.api.listing import matching, page
 from orchestrator.api.lists import COMMON_FILTERS, by_name
 from orchestrator.core.objects.plain import PLAIN
 from orchestrator.core.store import Kind, Snapshot, kinds
-from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.store.hidden import without_hidden_fields
 
 
 def called(method: str, name: str) -> Kind[Any]:
@@ -40,5 +40,5 @@ def list_objects(
     found = matching(current, request.filters, {**COMMON_FILTERS, **PLAIN[kind].filters})
     objects, token = page(found, by_name, request.page_size, request.page_token)
     return control_pb2.ListObjectsResponse(
-        objects=[packed(without_hidden(obj, listed=True)) for obj in objects], next_page_token=token
+        objects=[packed(without_hidden_fields(obj, listed=True)) for obj in objects], next_page_token=token
     )

@@ -19,7 +19,7 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import control_pb2
 
 from orchestrator.api.listing import fitting
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.threads import run_scan
@@ -144,7 +144,7 @@ class HealthHistory:
 
 def _health_of(snapshot: Snapshot) -> dict[str, Health]:
     """The health of each service, by its id."""
-    counts, found = TaskCounts(snapshot), {}
+    counts, found = TaskCounter(snapshot), {}
     for service in snapshot.services:
         counted = counts.of(service)
         revision = snapshot.revisions.get(service.revision_id)

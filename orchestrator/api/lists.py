@@ -18,7 +18,7 @@ from orchestrator.api.listing import Predicate, fitting, matcher, matching, orde
 from orchestrator.api.progress import summarize
 from orchestrator.api.views import members
 from orchestrator.core.consensus import ConsensusStatus
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.controllers.stall_reason import task_stall_reason
 from orchestrator.core.queries.closed_ports import show_route_problem
@@ -89,7 +89,7 @@ def list_nodes(
 def list_services(snapshot: Snapshot, request: control_pb2.ListRequest) -> control_pb2.ListServicesResponse:
     found = _services_matching(snapshot, request.filters)
     shown, token = page(found, by_name, request.page_size, request.page_token)
-    counts = TaskCounts(snapshot)
+    counts = TaskCounter(snapshot)
     response = control_pb2.ListServicesResponse(
         services=[summarize(counts, service) for service in shown], next_page_token=token
     )

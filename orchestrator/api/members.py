@@ -31,17 +31,17 @@ from orchestrator.core.queries.lookup import find
 from orchestrator.core.services.quotas import predict_quota_obstacles
 from orchestrator.core.store import Kind, Remove, Store, kinds
 from orchestrator.core.teams.admission import (
-    check_policy,
+    check_release_policy,
     check_spec,
     owning_team,
     spec_obstacles,
     stack_obstacles,
     team_specs,
 )
-from orchestrator.core.teams.builds import check_source, check_tag
+from orchestrator.core.teams.builds import check_may_name_image, check_may_use_image
 from orchestrator.core.teams.images import image_rights
-from orchestrator.core.teams.obstacles import refusal
-from orchestrator.core.teams.sight import visible_snapshot
+from orchestrator.core.teams.obstacles import error_for_obstacles
+from orchestrator.core.teams.visibility import visible_snapshot
 from orchestrator.stacks.messages import from_contents, size_problem
 from orchestrator.stacks.model import CurrentObjects
 
@@ -95,7 +95,7 @@ class _Request:
     def service(self, spec: ServiceSpec) -> None:
         team = owning_team(self._snapshot, self._teams, "service", spec.name)
         if found := list(spec_obstacles(self._snapshot, team, kinds.SERVICE, _with_routes(spec))):
-            raise refusal(team, [*found, *predict_quota_obstacles(self._snapshot, team, [spec])])
+            raise error_for_obstacles(team, [*found, *predict_quota_obstacles(self._snapshot, team, [spec])])
 
     def create_service(self, request: control.CreateServiceRequest) -> None:
         team = owning_team(self._snapshot, self._teams, "service", request.spec.name)
@@ -110,12 +110,12 @@ class _Request:
 
     def create_object(self, request: control.CreateObjectRequest) -> None:
         kind = generic.called("CreateObject", request.kind)
-        self.spec(kind, plain.spec_of(kind, request.spec))
+        self.spec(kind, plain.unpack_spec(kind, request.spec))
 
     def update_object(self, request: control.UpdateObjectRequest) -> None:
         kind = generic.called("UpdateObject", request.kind)
         self.reference(request, kind)
-        self.spec(kind, plain.spec_of(kind, request.spec))
+        self.spec(kind, plain.unpack_spec(kind, request.spec))
 
     def remove_object(self, request: control.RemoveRequest) -> None:
         self.reference(request, generic.called("RemoveObject", request.kind))
@@ -135,7 +135,7 @@ class _Request:
             if found:
                 files = [(generic.file_kind(file.kind), file.spec.name, file.size) for file in request.files]
                 gone = [Remove(kinds.SERVICE, id_) for id_ in set(request.removed) if id_ in seen.services]
-                raise refusal(
+                raise error_for_obstacles(
                     team, [*found, *predict_quota_obstacles(seen.with_changes(gone), team, request.services, files)]
                 )
         for kind, spec in specs:
@@ -159,9 +159,9 @@ class _Request:
         team, found = stack_obstacles(self._snapshot, self._teams, request.name, specs)
         if found:
             files = [(kind, spec.name, len(spec.data)) for kind, spec in specs if kind in (kinds.SECRET, kinds.CONFIG)]
-            raise refusal(team, [*found, *predict_quota_obstacles(seen, team, stack.services, files)])
+            raise error_for_obstacles(team, [*found, *predict_quota_obstacles(seen, team, stack.services, files)])
         self._teams = frozenset({owning_team(self._snapshot, self._teams, "stack", request.name).name})
-        check_policy(self._snapshot, team, request.name, request.policy)
+        check_release_policy(self._snapshot, team, request.name, request.policy)
         for each in request.contents.external:  # the plan would say whether it exists
             if each.kind != kinds.NETWORK.name or not seen.networks.named(each.name):
                 self.name(each.kind[:80], each.name)
@@ -177,12 +177,12 @@ class _Request:
     def publish_image(self, request: PublishImageRequest) -> None:
         teams = team_specs(self._snapshot, self._teams)
         for name in request.names or [""]:
-            check_tag(self._snapshot, teams, name)
+            check_may_name_image(self._snapshot, teams, name)
         for source in request.sources:
-            check_source(self._snapshot, teams, source.image_id)
+            check_may_use_image(self._snapshot, teams, source.image_id)
 
     def unpublish_image(self, request: UnpublishImageRequest) -> None:
-        check_tag(self._snapshot, team_specs(self._snapshot, self._teams), request.name)
+        check_may_name_image(self._snapshot, team_specs(self._snapshot, self._teams), request.name)
 
 
 def _with_routes(spec: ServiceSpec) -> ServiceSpec:

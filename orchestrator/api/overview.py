@@ -38,14 +38,14 @@ from orchestrator.api.services.explain import explain_service
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.usage_history import read_node_usage, read_usage
 from orchestrator.core.consensus import Consensus, Member
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.monitoring import set_monitoring, task_token
 from orchestrator.core.queries.lookup import find, find_node, find_service
 from orchestrator.core.services.quotas import team_usage
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
 from orchestrator.core.store.threads import run_scan
-from orchestrator.core.teams.sight import Sight, visible_service_ids, visible_snapshot
+from orchestrator.core.teams.visibility import VisibilityFilter, visible_service_ids, visible_snapshot
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.leaderless import missing_tasks
 from orchestrator.features.findings.cluster.managers import voters
@@ -54,7 +54,7 @@ from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.scope import find_scope, findings_in_scope
 from orchestrator.features.findings.storage.backups import backup_ages
 from orchestrator.features.findings.teams import visible_findings
-from orchestrator.features.forecast.maintenance import maintenance_of
+from orchestrator.features.forecast.maintenance import maintenance_status_of
 from orchestrator.features.notifications.notifier import Notifier
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
@@ -127,7 +127,7 @@ class OverviewService(OverviewServicer):
         node, consensus, now = find_node(snapshot, request.reference), self.consensus.status(), self.clock.wall()
         if request.only_data:
             return overview_pb2.Maintenance(only_here=await run_scan(snapshot, partial(only_here, node=node)))
-        found = await run_scan(snapshot, lambda state: maintenance_of(state, node, consensus, now))
+        found = await run_scan(snapshot, lambda state: maintenance_status_of(state, node, consensus, now))
         found.losses.extend(await run_scan(snapshot, lambda state: list(removal_warnings(state, node))))
         return found
 
@@ -195,7 +195,7 @@ class OverviewService(OverviewServicer):
 
         def is_seen(event: types_pb2.Event) -> bool:
             name = event.attributes.get("name", "")
-            return not is_team_member(caller) or Sight(self.store.snapshot(), caller).sees(event.type, name)
+            return not is_team_member(caller) or VisibilityFilter(self.store.snapshot(), caller).sees(event.type, name)
 
         async with aclosing(list_events(self.store.history, request, self.clock.wall, is_seen)) as responses:
             async for response in responses:
@@ -303,13 +303,13 @@ def status_of(
     )
     guard = observed.own_faults.guard
     with guard("the summary of the swarm"):
-        counts, sight = TaskCounts(snapshot), Sight(snapshot, caller)
+        counts, visibility = TaskCounter(snapshot), VisibilityFilter(snapshot, caller)
         missing = Counter(task.service_id for task in missing_tasks(snapshot, observed.answers))
         for service in services:
             with guard(STEP, kinds.SERVICE, service.id):
                 status.running_tasks += counts.of(service).running - missing[service.id]
         status.encryption.CopyFrom(views.encryption(snapshot))
-        ages = (each for each in backup_ages(snapshot, now) if sight.sees("stack", each.name))
+        ages = (each for each in backup_ages(snapshot, now) if visibility.sees("stack", each.name))
         status.backups.extend(each for each in ages if not scope or each.name == scope.backup_name)
     findings = visible_findings(snapshot, all_findings(snapshot, observed, now), caller, now)
     if scope:

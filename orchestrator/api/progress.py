@@ -10,7 +10,7 @@ from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.own_progress import measure_own_change
-from orchestrator.core.controllers.progress import RolloutProgress, TaskCounts, measure, measure_canary
+from orchestrator.core.controllers.progress import RolloutProgress, TaskCounter, measure_canary, measure_rollout
 from orchestrator.core.controllers.user_waits import find_task_awaiting_user
 from orchestrator.core.queries.closed_ports import show_route_problem
 from orchestrator.core.queries.lookup import name_of_task
@@ -23,7 +23,7 @@ MAX_TASKS = 2000  # in one message; failed and pending tasks come first
 MAX_ADVISED = 20  # waiting tasks whose message gets the advice; the others say where to find it
 
 
-def summarize(counts: TaskCounts, service: types_pb2.Service) -> control_pb2.ServiceSummary:
+def summarize(counts: TaskCounter, service: types_pb2.Service) -> control_pb2.ServiceSummary:
     """The data for one line of `service ls`."""
     found = counts.of(service)
     problem = counts.problem(service) if found.running < found.expected else ""
@@ -45,7 +45,7 @@ def watched_progress(
         )
     release = snapshot.releases.with_number(service.spec.labels.get(STACK_LABEL, ""), request.release)
     if release is None:
-        return measure(snapshot, service, before, now)
+        return measure_rollout(snapshot, service, before, now)
     if release.state == RELEASE_STATE_SUPERSEDED:
         return RolloutProgress(control_pb2.OUTCOME_OVERTAKEN, release.error)
     return measure_own_change(snapshot, change_of_release(snapshot, release, service), before, now)
@@ -71,7 +71,7 @@ def shown_progress(
     tasks = fitting([*progress.failed, *progress.pending, *progress.arrived], MAX_TASKS)
     tasks.sort(key=lambda task: (task.slot, task.node_id))
     shown = control_pb2.ServiceProgress(
-        summary=summarize(TaskCounts(snapshot), service),
+        summary=summarize(TaskCounter(snapshot), service),
         tasks=tasks,
         converged=progress.outcome == control_pb2.OUTCOME_CONVERGED,
         outcome=progress.outcome,

@@ -11,9 +11,9 @@ from swarm.specs.https.routes import default_port, route_name
 from swarm.v1.control_pb2 import ListRequest, ListRoutesResponse, RouteSummary
 
 from orchestrator.api.listing import Predicate, matching, ordered_page
-from orchestrator.core.queries.clone_guards import spec_with_served_routes
+from orchestrator.core.queries.clone_guards import spec_with_effective_routes
 from orchestrator.core.store import Snapshot
-from orchestrator.core.teams.sight import visible_routed_services
+from orchestrator.core.teams.visibility import visible_routed_services
 from orchestrator.features.https.state import CertificateState, certificate_state
 from orchestrator.features.https.upkeep import certificate_routes
 
@@ -33,7 +33,7 @@ def list_routes(snapshot: Snapshot, request: ListRequest, caller: Peer, now: flo
             port=0 if route.redirect or is_closed(route) else route.port or default_port(service.spec),
         )
         for service in visible_routed_services(snapshot, caller)
-        for route in spec_with_served_routes(snapshot, service.spec).routes
+        for route in spec_with_effective_routes(snapshot, service.spec).routes
     )
     found = sorted(matching(routes, request.filters, _FILTERS), key=_key)
     choosing = certificate_routes(snapshot)

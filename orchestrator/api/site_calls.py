@@ -16,13 +16,13 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.route_list import list_routes
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.queries.proxies import has_possible_impostor, proxy_nodes
+from orchestrator.core.queries.proxies import could_worker_pose_as_proxy, proxy_nodes
 from orchestrator.core.services.routes import check_routes
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.store.hidden import without_hidden_fields
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.https import internal_ca, orders, staging
-from orchestrator.features.https.issuers import directory_of
+from orchestrator.features.https.issuers import acme_directory_url
 from orchestrator.validation.acme import OFF
 
 
@@ -30,7 +30,7 @@ def check_acme_change(snapshot: Snapshot, old: AcmeSpec, new: AcmeSpec) -> None:
     """Raises NotFound and FailedPrecondition if a new setting would have no effect."""
     if new.dns_secret not in ("", old.dns_secret) and not snapshot.table(kinds.SECRET).named(new.dns_secret):
         raise NotFound(f'acme.dns_secret: there is no secret "{new.dns_secret}"; `swarmctl secret create` makes one')
-    if new.directory not in ("", OFF, old.directory) and not directory_of(new, in_lab=in_lab()):
+    if new.directory not in ("", OFF, old.directory) and not acme_directory_url(new, in_lab=in_lab()):
         raise FailedPrecondition("acme.directory: a lab calls no public authority; use one with a private address")
 
 
@@ -49,7 +49,7 @@ def check_proxy_constraints(snapshot: Snapshot, new: types_pb2.Cluster) -> None:
     """Raises FailedPrecondition if the constraints of `new` let a worker choose itself, or take all sites offline."""
     before = set(map(parse_constraint, require_cluster(snapshot).spec.proxy.constraints))
     added = [text for text in forgeable_constraints(new) if parse_constraint(text) not in before]
-    if added and has_possible_impostor(snapshot, new):
+    if added and could_worker_pose_as_proxy(snapshot, new):
         raise FailedPrecondition(
             f"proxy.constraints: {FORGEABLE.format(added[0])}; choose the nodes by node.labels, node.id or node.role"
         )
@@ -105,7 +105,7 @@ class SiteCalls(Calls):
             request.request_id,
             lambda snapshot: orders.renew_now(snapshot, request.domain, self.clock.wall()),
         )
-        certificate: SiteCertificate = without_hidden(require_written(written))
+        certificate: SiteCertificate = without_hidden_fields(require_written(written))
         return certificate
 
     async def TestSiteCertificate(
@@ -114,5 +114,5 @@ class SiteCalls(Calls):
         domain = parse_domain(request.domain)
         await self.GetSiteAuthority(control_pb2.GetSiteAuthorityRequest(), context)  # also makes the account's key
         snapshot = self.store.snapshot()
-        directory = directory_of(require_cluster(snapshot).spec.acme, in_lab=in_lab())
-        return await staging.try_order(snapshot, domain, directory)
+        directory = acme_directory_url(require_cluster(snapshot).spec.acme, in_lab=in_lab())
+        return await staging.order_test_certificate(snapshot, domain, directory)

@@ -24,9 +24,9 @@ from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.backups.jobs import PERIOD, BackupJob, run_jobs
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.volumes.backups import read_back
-from orchestrator.core.volumes.backups.read_back import PARTS, progress_of
-from orchestrator.core.volumes.backups.schedule import RETRY, Subject, backup_subjects, repository_of
-from orchestrator.core.volumes.backups.spared import count_part
+from orchestrator.core.volumes.backups.read_back import PARTS, verification_progress_of
+from orchestrator.core.volumes.backups.schedule import RETRY, Subject, objects_with_backups, repository_for_next_backup
+from orchestrator.core.volumes.backups.spared import count_verified_part
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class BackupReader:
             attempt.cancel()
 
     async def _attempt(self, snapshot: Snapshot, subject: Subject) -> None:
-        before, damage, problem = progress_of(subject), None, ""
+        before, damage, problem = verification_progress_of(subject), None, ""
         try:
             damage = await self._read(snapshot, subject, before.part)
         except (SwarmError, OSError) as error:
@@ -76,9 +76,11 @@ class BackupReader:
             if damage is None:
                 after = read_back.progress_after_failure(progress, problem, now)
             else:
-                after = read_back.progress_after_result(progress, damage, read_back.interval_of(snapshot.cluster), now)
-                count_part(after, before)
-            read_back.store_progress(changed.backup, after)
+                after = read_back.progress_after_result(
+                    progress, damage, read_back.verification_interval(snapshot.cluster), now
+                )
+                count_verified_part(after, before)
+            read_back.store_verification_progress(changed.backup, after)
             return [Update(changed)]
 
         try:
@@ -88,7 +90,7 @@ class BackupReader:
             await asyncio.sleep(RETRY)  # the same part is still due
 
     async def _read(self, snapshot: Snapshot, subject: Subject, part: int) -> ReadBack.Damage.ValueType:
-        repository = repository_of(snapshot, subject)
+        repository = repository_for_next_backup(snapshot, subject)
         if isinstance(subject, Cluster):
             return await Restic(repository).read_back(part, PARTS)
         node = snapshot.nodes[subject.home.node_id]
@@ -98,18 +100,24 @@ class BackupReader:
 
 
 def _is_wanted(snapshot: Snapshot, subject: Subject) -> bool:
-    targets = (each.spec.backups.target for each in backup_subjects(snapshot) if each.id == subject.id)
-    return bool(read_back.interval_of(snapshot.cluster)) and subject.spec.backups.target in targets
+    targets = (each.spec.backups.target for each in objects_with_backups(snapshot) if each.id == subject.id)
+    return bool(read_back.verification_interval(snapshot.cluster)) and subject.spec.backups.target in targets
 
 
 def due_subjects(snapshot: Snapshot, now: float, leading_for: float) -> list[Subject]:
     """The one that has waited longest comes first. `leading_for` is the age of this leadership in seconds."""
-    interval = read_back.interval_of(snapshot.cluster)
+    interval = read_back.verification_interval(snapshot.cluster)
     due = (
-        each for each in backup_subjects(snapshot) if interval and read_back.is_due(progress_of(each), interval, now)
+        each
+        for each in objects_with_backups(snapshot)
+        if interval and read_back.is_verification_due(verification_progress_of(each), interval, now)
     )
-    able = (each for each in due if read_back.can_read(snapshot, each) and leading_for >= _delay(each, interval))
-    return sorted(able, key=lambda each: seconds_of(progress_of(each).attempted_at))
+    able = (
+        each
+        for each in due
+        if read_back.can_verify_repository(snapshot, each) and leading_for >= _delay(each, interval)
+    )
+    return sorted(able, key=lambda each: seconds_of(verification_progress_of(each).attempted_at))
 
 
 def _delay(subject: Subject, interval: float) -> float:
@@ -117,6 +125,6 @@ def _delay(subject: Subject, interval: float) -> float:
 
     It may find many that were never read, for example after an upgrade. Their first parts are spread over one interval,
     or the swarm would download all at once. The later parts keep that distance."""
-    if progress_of(subject).HasField("attempted_at"):
+    if verification_progress_of(subject).HasField("attempted_at"):
         return 0.0
     return interval * crc32(subject.id.encode()) / 2**32

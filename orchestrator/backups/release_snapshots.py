@@ -19,27 +19,27 @@ from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.stacks_pb2 import RELEASE_STATE_FAILED, Release
 from swarm.v1.types_pb2 import Node
 
-from orchestrator.core.objects.snapshots import are_snapshots_due, plan_snapshots
+from orchestrator.core.objects.snapshots import are_volume_snapshots_due, plan_volume_snapshots
 from orchestrator.core.store import Snapshot, copy_of, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import run_scan
-from orchestrator.features.delivery.clones.keeping import Nodes
-from orchestrator.features.delivery.releases.carrying import ReleaseRunner
-from orchestrator.features.delivery.releases.history import Commits, changes_to_save, end
+from orchestrator.features.delivery.clones.keeping import CloneAgentCalls
+from orchestrator.features.delivery.releases.history import Commits, changes_to_save, end_release
+from orchestrator.features.delivery.releases.runner import ReleaseRunner
 
 
 @dataclass
 class ReleaseSnapshots:
     runner: ReleaseRunner
-    nodes: Nodes
+    nodes: CloneAgentCalls
 
     async def run(self, supervisor: Supervisor) -> None:
         """Takes the snapshots for which releases wait, until cancelled."""
         await run_jobs(self.runner.store, [kinds.RELEASE], self._jobs, supervisor)
 
     def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
-        for release in filter(are_snapshots_due, snapshot.releases):
+        for release in filter(are_volume_snapshots_due, snapshot.releases):
             yield ObjectJob(
                 f"snapshots for release {release.number} of {release.stack}", partial(self._run, release), release.id
             )
@@ -57,7 +57,7 @@ class ReleaseSnapshots:
     async def _take(self, release: Release) -> tuple[list[str], list[str]]:
         """Returns lines for the release, and warnings."""
         snapshot = self.runner.store.snapshot()
-        requests, warnings = await run_scan(snapshot, partial(plan_snapshots, release=release))
+        requests, warnings = await run_scan(snapshot, partial(plan_volume_snapshots, release=release))
         if not requests:
             return ["  No local volume has data"], warnings
         barrier = asyncio.Barrier(len(requests))
@@ -94,7 +94,7 @@ class ReleaseSnapshots:
 
         def record(snapshot: Snapshot) -> Commits:
             stored = snapshot.releases.get(release.id)
-            if stored is None or not are_snapshots_due(stored):
+            if stored is None or not are_volume_snapshots_due(stored):
                 return []
             changed = copy_of(stored)
             changed.steps.extend(line for line in lines if are_taken or line not in stored.steps)
@@ -105,7 +105,7 @@ class ReleaseSnapshots:
                     f"correct that and deploy again, or give the volume's services the label {SNAPSHOT_LABEL}=false"
                 )
                 failure = DeadlineExceeded(f"nothing was changed, because a snapshot failed: {error};\n  {advice}")
-                end(changed, RELEASE_STATE_FAILED, failure)
+                end_release(changed, RELEASE_STATE_FAILED, failure)
             return [changes_to_save(stored, changed)]
 
         with acting_for(release.actor):

@@ -30,13 +30,13 @@ from orchestrator.api.restores import steps
 from orchestrator.api.restores.trial import try_restore
 from orchestrator.core.objects.backups import volume_with_backups
 from orchestrator.core.queries.lookup import find_node
-from orchestrator.core.queries.restores import is_running
+from orchestrator.core.queries.restores import is_restore_running
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.threads import run_scan
-from orchestrator.core.volumes.backups.schedule import repository_of
-from orchestrator.features.delivery.releases.carrying import ReleaseRunner
+from orchestrator.core.volumes.backups.schedule import repository_for_next_backup
 from orchestrator.features.delivery.releases.history import Commits
+from orchestrator.features.delivery.releases.runner import ReleaseRunner
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ class StackRestores:
 
     def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         for stack in snapshot.table(kinds.STACK):
-            if is_running(stack.restore):
+            if is_restore_running(stack.restore):
                 job = _Restore(self.runner, self.agent_channel, self.rng, stack)
                 yield ObjectJob(f"restore of stack {stack.spec.name}", job.run, stack.restore.id)
 
@@ -119,7 +119,7 @@ class _Restore:
         snapshot = self.runner.store.snapshot()
         node = find_node(snapshot, steps.node_for(snapshot, entry))
         start = VolumeTransfer.Start(name=entry.name, restore=True, staged=True, backup_id=entry.backup_id)
-        start.repository.CopyFrom(repository_of(snapshot, volume_with_backups(snapshot, entry.name)))
+        start.repository.CopyFrom(repository_for_next_backup(snapshot, volume_with_backups(snapshot, entry.name)))
 
         async def answer(response: VolumeTransfer) -> VolumeTransfer | None:
             if not response.ready:
@@ -140,7 +140,7 @@ class _Restore:
     def _stack(self) -> Stack:
         """The stack as it is now. Raises Conflict if this restore is over. The job is then about to be cancelled."""
         stack = self.runner.store.snapshot().get(kinds.STACK, self.began_with.id)
-        if stack is None or stack.restore.id != self.began_with.restore.id or not is_running(stack.restore):
+        if stack is None or stack.restore.id != self.began_with.restore.id or not is_restore_running(stack.restore):
             raise Conflict("the restore has ended")
         return stack
 

@@ -29,21 +29,21 @@ from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.backups.jobs import PERIOD, BackupJob, run_jobs
 from orchestrator.backups.sets import BackupSets, SetAttempt
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
-from orchestrator.core.volumes.backups.dates import next_date
-from orchestrator.core.volumes.backups.read_back import interval_of
+from orchestrator.core.volumes.backups.dates import next_backup_timestamp
+from orchestrator.core.volumes.backups.read_back import verification_interval
 from orchestrator.core.volumes.backups.schedule import (
     Subject,
-    due_at,
-    is_state_outdated,
+    backup_due_at,
+    backup_repository,
+    is_state_backup_outdated,
     protected_backups,
-    repository,
-    repository_of,
+    repository_for_next_backup,
     secret_id,
     why_backup_cannot_start,
 )
-from orchestrator.core.volumes.backups.sets import DueSet, backup_groups, due_sets
+from orchestrator.core.volumes.backups.sets import DueBackupSet, backup_groups, due_backup_sets
 from orchestrator.core.volumes.backups.spared import record_backup
-from orchestrator.core.volumes.contents import awaited_node, has_unknown_backups, nodes_never_given_volume
+from orchestrator.core.volumes.contents import has_unknown_backups, node_yet_to_report_volumes, nodes_never_given_volume
 
 log = logging.getLogger(__name__)
 
@@ -70,22 +70,22 @@ class ScheduledBackups:
 
     def _due_jobs(self) -> Iterator[BackupJob]:
         snapshot, now = self.store.snapshot(), self.clock.wall()
-        if snapshot.nodes.ids_in(NODE_STATE_READY) and awaited_node(snapshot) is None:
+        if snapshot.nodes.ids_in(NODE_STATE_READY) and node_yet_to_report_volumes(snapshot) is None:
             for volume in snapshot.table(kinds.VOLUME):
                 if has_unknown_backups(snapshot, volume):
                     yield BackupJob([volume.id], partial(self._check, snapshot, volume))
-        for due in sorted(due_sets(snapshot, now), key=lambda each: each.volumes[0].backup.attempted_at.seconds):
+        for due in sorted(due_backup_sets(snapshot, now), key=lambda each: each.volumes[0].backup.attempted_at.seconds):
             ids = [id_ for each in due.volumes for id_ in (each.id, each.home.node_id)]
             yield BackupJob(ids, partial(self._back_up_volumes, snapshot, due))
         cluster = snapshot.cluster or Cluster()
         if (
             cluster.spec.backups.target
-            and due_at(snapshot, cluster) <= now
+            and backup_due_at(snapshot, cluster) <= now
             and not why_backup_cannot_start(snapshot, cluster)
         ):
             yield BackupJob([cluster.id], partial(self._back_up_state, snapshot, cluster))
 
-    async def _back_up_volumes(self, snapshot: Snapshot, due: DueSet) -> None:
+    async def _back_up_volumes(self, snapshot: Snapshot, due: DueBackupSet) -> None:
         attempt = await BackupSets(self.store, self.agent_channel, self.clock).make(snapshot, due)
         latest = {name: each.backup for name, each in attempt.outcomes.items()}
         for volume in due.volumes:
@@ -105,12 +105,12 @@ class ScheduledBackups:
                 self._record_attempt(status, snapshot, volume, latest[volume.spec.name], str(outcome.error or ""))
                 if outcome.backup is not None:
                     status.node_id, status.node_name = volume.home.node_id, snapshot.nodes.name_of(volume.home.node_id)
-                    record_backup(status, interval_of(newest.cluster), self.clock.wall())
+                    record_backup(status, verification_interval(newest.cluster), self.clock.wall())
                 yield Update(changed)
             if (
                 any(each is not None for each in latest.values())
                 and newest.cluster is not None
-                and is_state_outdated(newest, newest.cluster)
+                and is_state_backup_outdated(newest, newest.cluster)
             ):
                 cluster = copy_of(newest.cluster)
                 cluster.backup.requested += 1
@@ -137,7 +137,7 @@ class ScheduledBackups:
             status.incomplete = status.incomplete + 1 if missing else 0
             if made is not None and not missing:
                 status.complete_at.CopyFrom(made.contents_at)
-                record_backup(status, interval_of(newest.cluster), self.clock.wall())
+                record_backup(status, verification_interval(newest.cluster), self.clock.wall())
             return [Update(changed)]
 
         await self._record(cluster, record)
@@ -186,7 +186,7 @@ class ScheduledBackups:
         if node is None:
             return None
         try:
-            request = repository(snapshot, volume.spec.backups, volume.spec.name)
+            request = backup_repository(snapshot, volume.spec.backups, volume.spec.name)
             agent = NodeVolumesStub(self.agent_channel(node))
             listed = await call_agent(node, lambda _: agent.ListBackups(request, timeout=CHECK_TIMEOUT))
         except SwarmError:
@@ -195,9 +195,9 @@ class ScheduledBackups:
 
     async def _save_state(self, snapshot: Snapshot, cluster: Cluster) -> tuple[Backup, str]:
         """Returns the backup, and why it lacks images if it does."""
-        restic = Restic(repository_of(snapshot, cluster))
+        restic = Restic(repository_for_next_backup(snapshot, cluster))
         await restic.prepare()
-        at = next_date([cluster], self.clock.wall())  # the snapshot has at least all changes until now
+        at = next_backup_timestamp([cluster], self.clock.wall())  # the snapshot has at least all changes until now
         async with self.saved() as path:
             images = Path(f"{path}{SNAPSHOT_IMAGES_SUFFIX}")
             missing = await self._save_images(images) if has_images(cluster.spec.backups) else ""
@@ -208,7 +208,7 @@ class ScheduledBackups:
         """Asks the store again, because a read-back may have found damage since the backup began."""
         snapshot = self.store.snapshot()
         if snapshot.cluster is not None and snapshot.cluster.spec.backups == cluster.spec.backups:
-            await Restic(repository_of(snapshot, snapshot.cluster)).remove_old()
+            await Restic(repository_for_next_backup(snapshot, snapshot.cluster)).remove_old()
 
     async def _save_images(self, path: Path) -> str:
         """Returns why images are missing, if some are. The state is worth a backup without them."""

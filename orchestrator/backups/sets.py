@@ -19,10 +19,14 @@ from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import run_scan
-from orchestrator.core.volumes.backups.dates import next_date
-from orchestrator.core.volumes.backups.schedule import repository_of
-from orchestrator.core.volumes.backups.sets import DueSet
-from orchestrator.features.delivery.releases.contents import capture_stack, drift, stack_of
+from orchestrator.core.volumes.backups.dates import next_backup_timestamp
+from orchestrator.core.volumes.backups.schedule import repository_for_next_backup
+from orchestrator.core.volumes.backups.sets import DueBackupSet
+from orchestrator.features.delivery.releases.contents import (
+    capture_stack,
+    objects_changed_since_release,
+    stack_of_release,
+)
 from orchestrator.stacks.states import has_ever_served
 
 
@@ -49,7 +53,7 @@ class BackupSets:
     agent_channel: AgentChannel
     clock: Clock
 
-    async def make(self, snapshot: Snapshot, due: DueSet) -> SetAttempt:
+    async def make(self, snapshot: Snapshot, due: DueBackupSet) -> SetAttempt:
         """Backs up a set of volumes.
 
         If the volumes cannot be captured together, each gets a backup of its own. That is better than none."""
@@ -62,14 +66,14 @@ class BackupSets:
             return SetAttempt({due.volumes[0].spec.name: VolumeOutcome(error=failures[0])})
         for volume in due.volumes:
             if volume.spec.name not in outcomes:
-                alone = await self.make(snapshot, DueSet(due.stack, [volume], is_partial=True))
+                alone = await self.make(snapshot, DueBackupSet(due.stack, [volume], is_partial=True))
                 outcomes |= alone.outcomes
         cause = min(failures, key=lambda each: isinstance(each, _Interrupted))
         is_explained = any(each.error for each in outcomes.values())
         return SetAttempt(outcomes, set_problem="" if is_explained else str(cause))
 
     async def _together(
-        self, snapshot: Snapshot, due: DueSet, outcomes: dict[str, VolumeOutcome]
+        self, snapshot: Snapshot, due: DueBackupSet, outcomes: dict[str, VolumeOutcome]
     ) -> tuple[BackupSet, list[SwarmError]]:
         """Backs up the volumes of a set at one moment, and adds their `outcomes`.
 
@@ -107,23 +111,25 @@ class BackupSets:
         return label, failures
 
 
-def _repositories(snapshot: Snapshot, due: DueSet, volumes: Sequence[Volume]) -> list[BackupRepository]:
+def _repositories(snapshot: Snapshot, due: DueBackupSet, volumes: Sequence[Volume]) -> list[BackupRepository]:
     """The repository of each volume, with the sets that it must keep.
 
     The complete sets stay, because nobody knows yet whether the new one will be complete."""
-    found = [repository_of(snapshot, each) for each in volumes]
+    found = [repository_for_next_backup(snapshot, each) for each in volumes]
     if due.is_partial or len(due.volumes) > 1:
         for repository, volume in zip(found, volumes, strict=True):
             repository.kept_sets.extend(volume.backup.sets)
     return found
 
 
-def _label(snapshot: Snapshot, due: DueSet, now: float) -> BackupSet:
-    label = BackupSet(at=timestamp(int(next_date(due.volumes, now))), is_partial=due.is_partial)
+def _label(snapshot: Snapshot, due: DueBackupSet, now: float) -> BackupSet:
+    label = BackupSet(at=timestamp(int(next_backup_timestamp(due.volumes, now))), is_partial=due.is_partial)
     label.volumes.extend(each.spec.name for each in due.volumes)
     if ran := list(filter(has_ever_served, snapshot.releases.of_stack(due.stack))):
         label.release, label.release_id = ran[-1].number, ran[-1].id
-        label.has_drift = any(drift(stack_of(snapshot, ran[-1]), capture_stack(snapshot, due.stack)))
+        label.has_drift = any(
+            objects_changed_since_release(stack_of_release(snapshot, ran[-1]), capture_stack(snapshot, due.stack))
+        )
     return label
 
 

@@ -18,20 +18,20 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.api.dashboards.prometheus import Ask, QueryRefused
 from orchestrator.core.controllers.alert_judging import (
-    Evidence,
+    AlertHistory,
     change_started_at,
     judge_by_alerts,
-    sampled_tasks,
-    with_verdict,
+    sampled_new_tasks,
+    with_alert_verdict,
 )
-from orchestrator.core.queries.expressions import scope_of
+from orchestrator.core.queries.expressions import promql_scope_of
 from orchestrator.core.services.alert_watch import (
     FIGURES_TIMEOUT,
     NO_ANSWER,
-    Condition,
-    awaited_conditions,
+    ReleaseCondition,
+    alert_watch_of,
+    alerts_that_can_fail_update,
     lacks_alert_verdict,
-    watch_of,
 )
 from orchestrator.core.store import Snapshot, Store, Transactions, Update, kinds
 from orchestrator.core.store.rounds import Rounds
@@ -60,10 +60,10 @@ class AlertJudge:
 
     def _start_looks(self, looks: KeyedTasks) -> None:
         snapshot, by_scope = self.store.snapshot(), defaultdict(list)
-        watched = {each.id: each for each in snapshot.services if awaited_conditions(snapshot, each)}
+        watched = {each.id: each for each in snapshot.services if alerts_that_can_fail_update(snapshot, each)}
         self._silent_since = {id_: at for id_, at in self._silent_since.items() if id_ in watched}
         for service in watched.values():
-            by_scope[scope_of(snapshot, service)].append(service.id)
+            by_scope[promql_scope_of(snapshot, service)].append(service.id)
         for scope, ids in by_scope.items():
             looks.start_if_idle(scope, partial(self._look_at_stack, ids))
 
@@ -80,27 +80,27 @@ class AlertJudge:
     async def _judge(self, service: Service) -> Service | None:
         """The service with its verdict, if it gets one now. It gets none if it changes while Prometheus answers."""
         snapshot, now = self.store.snapshot(), self.clock.wall()
-        if not (conditions := awaited_conditions(snapshot, service)):
+        if not (conditions := alerts_that_can_fail_update(snapshot, service)):
             return None
         try:
-            evaluator = Evaluator(self.find_prometheus(snapshot), scope_of(snapshot, service))
+            evaluator = Evaluator(self.find_prometheus(snapshot), promql_scope_of(snapshot, service))
             evidence = [await _read_evidence(evaluator, each, change_started_at(service), now) for each in conditions]
-            task_ids = [task.id for task in sampled_tasks(snapshot, service)]
+            task_ids = [task.id for task in sampled_new_tasks(snapshot, service)]
             longest = max(each.duration for each in conditions)
             scraped = await evaluator.read_second_scrapes(task_ids, longest, now) if task_ids else {}
         except SwarmError:
             since = max(
-                self._silent_since.setdefault(service.id, now), seconds_of(watch_of(service).replaced_at) or now
+                self._silent_since.setdefault(service.id, now), seconds_of(alert_watch_of(service).replaced_at) or now
             )
-            return with_verdict(service, unjudged=[NO_ANSWER]) if now - since >= FIGURES_TIMEOUT else None
+            return with_alert_verdict(service, unjudged=[NO_ANSWER]) if now - since >= FIGURES_TIMEOUT else None
         self._silent_since.pop(service.id, None)
         current = self.store.snapshot()
-        if current.services.get(service.id) != service or awaited_conditions(current, service) != conditions:
+        if current.services.get(service.id) != service or alerts_that_can_fail_update(current, service) != conditions:
             return None
         return judge_by_alerts(current, service, evidence, scraped, now)
 
 
-async def _read_evidence(evaluator: Evaluator, condition: Condition, began: float, now: float) -> Evidence:
+async def _read_evidence(evaluator: Evaluator, condition: ReleaseCondition, began: float, now: float) -> AlertHistory:
     expression = condition.alert.expr
     try:
         before = await evaluator.read_history(expression, condition.duration, began)
@@ -109,6 +109,6 @@ async def _read_evidence(evaluator: Evaluator, condition: Condition, began: floa
     except (QueryRefused, InvalidArgument) as error:
         if isinstance(error, QueryRefused) and error.is_timeout:
             raise  # Prometheus may only be busy, so the next look tries again
-        return Evidence(condition, {}, {}, "has an expression that Prometheus refuses")
+        return AlertHistory(condition, {}, {}, "has an expression that Prometheus refuses")
     missing = missing_metrics(exporters)
-    return Evidence(condition, before, lately, f"lacks the metric {some_of(missing)}" if missing else "")
+    return AlertHistory(condition, before, lately, f"lacks the metric {some_of(missing)}" if missing else "")

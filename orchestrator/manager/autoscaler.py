@@ -65,7 +65,7 @@ class Autoscaler:
         """Returns the ids of the services that have made room. They must not grow again before their release ends."""
         snapshot, held = self.store.snapshot(), set()
         for service in snapshot.services:
-            changes = scaling.make_room(snapshot, service)
+            changes = scaling.scale_down_for_update(snapshot, service)
             await self._commit(service, changes)
             if changes or (service.id in before and scaling.services_in_same_rollout(snapshot, service)):
                 held.add(service.id)
@@ -82,7 +82,7 @@ class Autoscaler:
         asked: dict[str, LookRequest] = defaultdict(LookRequest)  # by node id
         for service in services:
             if service.spec.autoscale.nano_cpus:
-                for task in scaling.measured_tasks(snapshot, service):
+                for task in scaling.tasks_to_measure(snapshot, service):
                     asked[task.node_id].references.append(task.id)
         nodes = filter(None, map(snapshot.nodes.get, asked))
         responses, _ = await self.agents.read(reads.LOOK, ((node, asked[node.id]) for node in nodes), TIMEOUT)

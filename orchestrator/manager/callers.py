@@ -4,7 +4,7 @@ from swarm.basics.clock import Clock
 from swarm.identity.peers import Peer, check_authority, check_not_revoked
 
 from orchestrator.core.identity.certificates import UnlistedCertificates
-from orchestrator.core.identity.revocation import check_history, is_demoted, is_revoked
+from orchestrator.core.identity.revocation import check_not_removed_by_recovery, is_demoted, is_revoked
 from orchestrator.core.identity.users.rights import check_rights_are_current
 from orchestrator.core.raft import RaftNode
 from orchestrator.core.store import Store
@@ -24,7 +24,7 @@ class CallerChecks:
         check_not_revoked(snapshot.cluster, peer)
         self._unlisted.notice(peer)
         check_authority(snapshot.cluster, peer, now)
-        check_history(snapshot, peer)
+        check_not_removed_by_recovery(snapshot, peer)
         return is_revoked(snapshot, peer, now)
 
     def is_demoted(self, peer: Peer) -> bool:

@@ -19,10 +19,10 @@ from swarm.v1.raft_pb2_grpc import ManagerStateServicer, ManagerStateStub
 
 from orchestrator.core.consensus import Consensus, Member
 from orchestrator.core.store import Store
-from orchestrator.core.store.hashes import METHOD, Difference, difference, hashes_of
+from orchestrator.core.store.hashes import METHOD, Difference, differing_kinds, hashes_of
 from orchestrator.core.store.store import MAX_RECORDED
 from orchestrator.core.store.threads import run_scan
-from orchestrator.features.findings.finding import Compared
+from orchestrator.features.findings.finding import ManagerStateComparison
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +70,7 @@ class StateComparer:
     store: Store
     consensus: Consensus
     ask: Ask
-    results: dict[Member, Compared]
+    results: dict[Member, ManagerStateComparison]
 
     async def run(self) -> None:
         try:
@@ -86,22 +86,22 @@ class StateComparer:
         results = {}
         for each in self.consensus.status().members:
             if not each.leader and not each.learner:
-                before = self.results.get(each.member, Compared())
-                unknown = Compared(before.difference or None)  # only a difference outlasts its round
+                before = self.results.get(each.member, ManagerStateComparison())
+                unknown = ManagerStateComparison(before.difference or None)  # only a difference outlasts its round
                 results[each.member] = await self._attempt(each.member, before) if each.reachable else unknown
         self.results.clear()
         self.results.update(results)
 
-    async def _attempt(self, member: Member, before: Compared) -> Compared:
+    async def _attempt(self, member: Member, before: ManagerStateComparison) -> ManagerStateComparison:
         try:
             found = await self._compare(member)
         except SwarmError as error:
             is_other_version = isinstance(error, _OtherVersion)
             earlier = before.misses if is_other_version == before.is_other_version else 0
-            return Compared(before.difference or None, earlier + 1, str(error), is_other_version)
+            return ManagerStateComparison(before.difference or None, earlier + 1, str(error), is_other_version)
         if found and not before.difference:
             log.error("the state of manager %s differs from the leader's: %s", member.node_id, sorted(dict(found)))
-        return Compared(found)
+        return ManagerStateComparison(found)
 
     async def _compare(self, member: Member) -> Difference:
         """How a member's state differs from this leader's. Raises SwarmError if the states were not compared."""
@@ -113,4 +113,4 @@ class StateComparer:
             own = [each for each in states if each.index <= theirs.index][-1]
             if len(states) == MAX_RECORDED and states[-1].index < theirs.index:
                 raise Unavailable("the swarm changes too fast")
-        return difference(await run_scan(own, hashes_of), theirs.hashes)
+        return differing_kinds(await run_scan(own, hashes_of), theirs.hashes)

@@ -26,25 +26,25 @@ from orchestrator.api.nodes.agents import MAX_CONCURRENT, AgentChannel
 from orchestrator.api.traffic import call_proxies, read_traffic
 from orchestrator.core.controllers.judging import (
     INTERVAL,
-    Trial,
-    Windows,
-    failure_reasons,
-    is_judged,
+    ErrorRateCheck,
+    TimeWindows,
+    due_error_rate_check,
+    error_rate_failures,
+    may_check_error_rate,
     nodes_of_other_services,
-    trial_of,
     verdict_changes,
 )
-from orchestrator.core.controllers.recovery import serving_nodes
+from orchestrator.core.controllers.recovery import nodes_with_serving_tasks
 from orchestrator.core.controllers.site_judging import (
     RECENT,
-    judge_by_site,
+    judge_by_stack_error_rates,
     may_need_traffic_check,
-    sites_of,
+    routed_services_in_stack,
     traffic_windows_for,
 )
 from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.queries.update_status import is_rollback
-from orchestrator.core.services.site_watch import watch_ends_at, watch_of
+from orchestrator.core.services.site_watch import site_watch_ends_at, site_watch_of
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, kinds
 from orchestrator.core.store.rounds import wait_for_work
 
@@ -58,7 +58,7 @@ REPEAT = 1.0  # seconds between looks at tasks that got no verdict at the end of
 @dataclass(frozen=True)
 class Look:
     at: float = float("-inf")  # monotonic time
-    finished: frozenset[str] = frozenset()  # as in `Trial`
+    finished: frozenset[str] = frozenset()  # as in `ErrorRateCheck`
 
 
 @dataclass(frozen=True)
@@ -68,7 +68,7 @@ class SiteLook:
 
 
 def _may_need_judge(service: Service) -> bool:
-    return is_judged(service) or may_need_traffic_check(service)
+    return may_check_error_rate(service) or may_need_traffic_check(service)
 
 
 @dataclass(eq=False)
@@ -88,25 +88,28 @@ class Judge:
             services = list(filter(_may_need_judge, snapshot.services))
             self._looks = {each.id: self._looks.get(each.id, Look()) for each in services}
             self._site_looks = {each.id: self._site_looks.get(each.id, SiteLook()) for each in services}
-            trials = filter(None, (trial_of(snapshot, service, now) for service in filter(is_judged, services)))
+            trials = filter(
+                None,
+                (due_error_rate_check(snapshot, service, now) for service in filter(may_check_error_rate, services)),
+            )
             await asyncio.gather(
                 *(self._look(trial) for trial in trials if self._is_due(trial)),
                 *(self._look_at_sites(snapshot, due) for due in self._due_by_stack(services, now)),
             )
-            judged = filter(is_judged, services)
+            judged = filter(may_check_error_rate, services)
             await asyncio.sleep(TICK + TICK_PER_TASK * sum(snapshot.tasks.count_of_service(each.id) for each in judged))
 
-    def _is_due(self, trial: Trial) -> bool:
+    def _is_due(self, trial: ErrorRateCheck) -> bool:
         last, interval = self._looks[trial.service_id], REPEAT if trial.finished else INTERVAL
         return bool(trial.finished - last.finished) or self.clock.monotonic() - last.at >= interval
 
-    async def _look(self, trial: Trial) -> None:
+    async def _look(self, trial: ErrorRateCheck) -> None:
         self._looks[trial.service_id] = Look(self.clock.monotonic(), trial.finished)
         routed_id = trial.front_id or trial.service_id
         read = partial(read_traffic, self.store.snapshot(), self.agent_channel, service_ids=[routed_id])
         reads = map(read, astuple(trial.windows))
-        traffic = Windows(*(each.services[routed_id] for each in await asyncio.gather(*reads)))
-        if failure_reasons(trial, traffic):
+        traffic = TimeWindows(*(each.services[routed_id] for each in await asyncio.gather(*reads)))
+        if error_rate_failures(trial, traffic):
             nodes = nodes_of_other_services(self.store.snapshot(), trial, self.clock.wall())
             trial = replace(trial, is_disturbed=await self._any_is_silent(nodes, routed_id))
         await self._commit(verdict_changes(self.store.snapshot(), trial, traffic))
@@ -117,7 +120,7 @@ class Judge:
         for service in services:
             groups[key := service.spec.labels.get(STACK_LABEL) or service.id].append(service)
             last, stage = self._site_looks[service.id], _stage_of(service, now)
-            needs_baseline = watch_of(service) is None and not is_rollback(service)
+            needs_baseline = site_watch_of(service) is None and not is_rollback(service)
             if stage != last.stage or self.clock.monotonic() - last.at >= (INTERVAL if needs_baseline else RECENT):
                 due.add(key)
         return [group for key, group in groups.items() if key in due]
@@ -127,18 +130,18 @@ class Judge:
             self._site_looks[service.id] = SiteLook(self.clock.monotonic(), _stage_of(service, self.clock.wall()))
         if not (windows := sorted({window for each in services for window in traffic_windows_for(snapshot, each)})):
             return
-        site_ids = [each.id for each in sites_of(snapshot, services[0])]
+        site_ids = [each.id for each in routed_services_in_stack(snapshot, services[0])]
         read = partial(read_traffic, snapshot, self.agent_channel, service_ids=site_ids)
         traffic = dict(zip(windows, await asyncio.gather(*map(read, windows)), strict=True))
 
         def judge() -> list[Service]:
             current, now = self.store.snapshot(), self.clock.wall()
             stored = filter(None, (current.services.get(each.id) for each in services))
-            return list(filter(None, (judge_by_site(current, each, traffic, now) for each in stored)))
+            return list(filter(None, (judge_by_stack_error_rates(current, each, traffic, now) for each in stored)))
 
         judged = judge()
         if any(each.site_watch.verdict.failure for each in judged):
-            nodes = serving_nodes(snapshot, services_in_same_stack(snapshot, services[0]))
+            nodes = nodes_with_serving_tasks(snapshot, services_in_same_stack(snapshot, services[0]))
             if await self._any_is_silent(nodes, site_ids[0]):
                 return
             judged = judge()  # the store may have changed meanwhile
@@ -160,4 +163,4 @@ class Judge:
 
 def _stage_of(service: Service, now: float) -> Hashable:
     """Changes when the service needs a look at once: its update or rollback has begun, or its watch is over."""
-    return service.revision_id, is_rollback(service), now >= watch_ends_at(service)
+    return service.revision_id, is_rollback(service), now >= site_watch_ends_at(service)

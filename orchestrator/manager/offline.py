@@ -60,7 +60,7 @@ from orchestrator.core.store import (
     merge_changes,
 )
 from orchestrator.core.store.persistence import load
-from orchestrator.core.volumes.removed_nodes import remember_data
+from orchestrator.core.volumes.removed_nodes import record_data_of_removed_node
 from orchestrator.manager.keys import ManagerKeys, has_log
 from orchestrator.manager.options import ManagerPaths, OfflineOptions
 from orchestrator.manager.pidfile import locked
@@ -183,7 +183,7 @@ def inspect(path: Path) -> dict[str, Any]:
 
 def _read(path: Path) -> tuple[Any, Snapshot]:
     summary = recovery.inspect(path)
-    snapshot, *_ = load(summary.index, recovery.state_of(path))
+    snapshot, *_ = load(summary.index, recovery.read_saved_state(path))
     if snapshot.cluster is None:
         raise InvalidArgument(f"{path} holds the snapshot of a cluster that was not initialized")
     return summary, snapshot
@@ -273,7 +273,7 @@ def cut_changes(snapshot: Snapshot, cut: Cut, now: float) -> list[Change]:
         if node.id != cut.node_id and types.NODE_ROLE_MANAGER in (node.role, node.spec.desired_role):
             revoke(cluster, node.id, now, epoch=cluster.epoch)
             others.append(Remove(kinds.NODE, node.id))
-            data += remember_data(snapshot.with_changes(data), node, now)
+            data += record_data_of_removed_node(snapshot.with_changes(data), node, now)
         elif is_elsewhere and node.status.state != types.NODE_STATE_DOWN:
             others.append(_down(node, now))
     return [*_own_node(snapshot, cluster, cut), Update(cluster), *others, *merge_changes(data)]

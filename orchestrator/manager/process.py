@@ -80,25 +80,25 @@ from orchestrator.core.dispatcher.service import DispatcherService
 from orchestrator.core.identity.certificates import UnlistedCertificates
 from orchestrator.core.identity.enrolment import CertificatesService, EnrolmentService
 from orchestrator.core.identity.rotation import RotationKeeper
-from orchestrator.core.identity.users.rights import with_rights
+from orchestrator.core.identity.users.rights import with_current_rights
 from orchestrator.core.queries.proxies import is_proxy_address
-from orchestrator.core.queries.standby import may_serve_original
+from orchestrator.core.queries.standby import may_belong_to_original_swarm
 from orchestrator.core.raft import RaftConfig, RaftNode
-from orchestrator.core.raft.admission import supported_level
+from orchestrator.core.raft.admission import ask_supported_feature_level
 from orchestrator.core.raft.config import CompactionPolicy, Timings
 from orchestrator.core.store import Store, Transactions, collector, levels
 from orchestrator.core.store.events import leader_event
 from orchestrator.core.store.faults import Faults
-from orchestrator.core.teams.sight import is_hidden_from
+from orchestrator.core.teams.visibility import is_hidden_from
 from orchestrator.features.delivery.clones.keeping import CloneKeeper
-from orchestrator.features.delivery.requests.approval import conclude
-from orchestrator.features.delivery.requests.keeping import keep_requests
+from orchestrator.features.delivery.requests.approval import conclude_rehearsal
+from orchestrator.features.delivery.requests.keeping import keep_request_stages_current
 from orchestrator.features.delivery.sources.budget import Workspaces
 from orchestrator.features.delivery.sources.follower import SourceFollower
-from orchestrator.features.delivery.sources.workers import ConfinedWorkers
+from orchestrator.features.delivery.sources.workers import SandboxedSourceProcesses
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.https.keeper import CertificateKeeper
-from orchestrator.features.https.records import RecordKeeper
+from orchestrator.features.https.records import DnsRecordKeeper
 from orchestrator.features.notifications.notifier import Notifier
 from orchestrator.manager.alert_judge import AlertJudge
 from orchestrator.manager.autolock import AutoLock, NotLocked
@@ -167,7 +167,7 @@ class Manager:
         self._joining = Joining(self.consensus, options.join, self._tls, self._rng, file=options.paths.addresses)
         self._old_managers = OldManagers(
             self.store,
-            lambda at: supported_level(at, self._tls(), ASK_TIMEOUT),
+            lambda at: ask_supported_feature_level(at, self._tls(), ASK_TIMEOUT),
             lambda at: swarm_level(at, self._tls(), ASK_TIMEOUT),
         )
         self._channels = PeerChannels(self._tls, is_barred=self._is_barred)
@@ -220,7 +220,7 @@ class Manager:
             self._transactions,
             self._clock,
             id_source(),
-            ConfinedWorkers(self.store, self._clock, lambda: split_address(self.consensus.member.address)),
+            SandboxedSourceProcesses(self.store, self._clock, lambda: split_address(self.consensus.member.address)),
             workspaces,
         )
         self._leader_work = LeaderWork(
@@ -269,10 +269,10 @@ class Manager:
             # delivery
             "releases": partial(releases.run, supervisor),
             "release history": releases.reap,
-            "requests of stacks": partial(keep_requests, releases),
+            "requests of stacks": partial(keep_request_stages_current, releases),
             "sources": partial(self._sources.run, supervisor),
             "workspaces of sources": workspaces.run,
-            "clones of stacks": partial(CloneKeeper(releases, cloning, conclude).run, supervisor),
+            "clones of stacks": partial(CloneKeeper(releases, cloning, conclude_rehearsal).run, supervisor),
             # backups
             "snapshots of releases": partial(ReleaseSnapshots(releases, Agents(to_agent)).run, supervisor),
             "restores of stacks": partial(StackRestores(releases, to_agent, self._rng).run, supervisor),
@@ -286,7 +286,7 @@ class Manager:
             "site certificates": CertificateKeeper(
                 store, transactions, clock=clock, ids=id_source(), in_lab=in_lab()
             ).run,
-            "DNS records": RecordKeeper(store, clock, self._observer.stale_records).run,
+            "DNS records": DnsRecordKeeper(store, clock, self._observer.stale_records).run,
             # reactions to what the swarm observes
             "update verdicts": Judge(store, transactions, to_agent, clock).run,
             "release conditions": AlertJudge(store, transactions, self._expressions.find_prometheus, clock).run,
@@ -368,7 +368,7 @@ class Manager:
             is_proxy_node=is_proxy_node,
             is_revoked=callers.is_revoked,
             waits_for=lambda peer: peer.is_user,  # they upload images; nodes transfer nothing to managers
-            with_rights=lambda peer: with_rights(self.store.snapshot(), peer, self._clock.wall()),
+            with_rights=lambda peer: with_current_rights(self.store.snapshot(), peer, self._clock.wall()),
             is_demoted=callers.is_demoted,
             call_priority=self._transactions.call_priority,
         )
@@ -445,7 +445,7 @@ class Manager:
         return self._channels.to(self.consensus.member.address, self._node_id)
 
     def _is_barred(self, node: Node) -> bool:
-        return may_serve_original(self.store.snapshot(), node)
+        return may_belong_to_original_swarm(self.store.snapshot(), node)
 
     def _other_managers(self) -> list[grpc.aio.Channel]:
         others = (member for member in self.consensus.members() if member.node_id != self._node_id)
@@ -465,7 +465,7 @@ class Manager:
             self.store,
             self._transactions,
             self.consensus.members,
-            lambda member: supported_level(member.address, self._tls(), ASK_TIMEOUT),
+            lambda member: ask_supported_feature_level(member.address, self._tls(), ASK_TIMEOUT),
             self._node_id,
         )
 

@@ -14,7 +14,7 @@ from swarm.enrolment import rejoining
 from swarm.enrolment.renewal import CertificateStore
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.core.identity.membership import node_validity
+from orchestrator.core.identity.membership import validity_of_node_certificates
 from orchestrator.core.raft import recovery
 from orchestrator.core.store import Store
 from orchestrator.manager.clocks.certificate import sign_again
@@ -57,4 +57,4 @@ def _extend(files: CertificateStore, cluster: Cluster, now: float) -> None:
 
     The certificate keeps its date of issue. Managers trust a new one for a minute even if they do not know its node, which
     would let a removed manager in. It is also past half of its life, so the leader replaces it at once."""
-    sign_again(files, cluster, files.read().peer.issued_at, now + node_validity(cluster) / 2)
+    sign_again(files, cluster, files.read().peer.issued_at, now + validity_of_node_certificates(cluster) / 2)

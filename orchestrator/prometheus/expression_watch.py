@@ -20,14 +20,20 @@ from swarm.specs.promql import Scope
 from swarm.v1.types_pb2 import Alert, Service
 
 from orchestrator.api.dashboards.prometheus import Ask, QueryRefused
-from orchestrator.core.controllers.firing import firing_since
+from orchestrator.core.controllers.firing import alert_firing_since
 from orchestrator.core.controllers.scaling import ExpressionValue
-from orchestrator.core.queries.expressions import active_alerts, has_monitoring, scope_of
-from orchestrator.core.queries.scraping import labelled_services, scraped_tasks
+from orchestrator.core.queries.expressions import active_alerts, has_monitoring, promql_scope_of
+from orchestrator.core.queries.scraping import scraped_tasks, services_with_scrape_label
 from orchestrator.core.store import Snapshot, Store, kinds
 from orchestrator.core.store.rounds import Rounds
-from orchestrator.features.findings.finding import Reading, ReadingKey, Trouble
-from orchestrator.features.findings.workloads.alerts import AUTOSCALING, SLOW, kind_of, last_reading, reading_keys_of
+from orchestrator.features.findings.finding import ExpressionProblem, ExpressionResult, ReadingKey
+from orchestrator.features.findings.workloads.alerts import (
+    AUTOSCALING,
+    SLOW,
+    finding_kind_of_alert,
+    last_reading,
+    reading_keys_of,
+)
 from orchestrator.prometheus.expressions import Evaluator, missing_metrics
 
 MAX_AGE = 2.0 * SCRAPE_INTERVAL  # seconds for which a total counts
@@ -39,7 +45,7 @@ class ExpressionWatch:
     store: Store
     find_prometheus: Callable[[Snapshot], Ask]
     clock: Clock
-    readings: dict[ReadingKey, Reading]  # the observer's
+    readings: dict[ReadingKey, ExpressionResult]  # the observer's
     _totals: dict[str, tuple[float, ExpressionValue]] = field(
         default_factory=dict
     )  # with the monotonic time, by service id
@@ -65,7 +71,7 @@ class ExpressionWatch:
         by_scope = defaultdict(list)
         for service in services:
             if _has_expressions(service):
-                by_scope[scope_of(snapshot, service)].append(service)
+                by_scope[promql_scope_of(snapshot, service)].append(service)
         for scope, own in by_scope.items():
             looks.start_if_idle(scope, partial(self.look_at_stack, scope, own))
         if routed := [each for each in services if each.spec.routes]:
@@ -95,17 +101,21 @@ class ExpressionWatch:
             histories = await evaluator.read_slow_services({name for name in since if since[name]}, self.clock.wall())
             for service in services:
                 name = service.spec.name
-                self.readings[service.id, SLOW] = Reading(firing_since(histories.get(name, {}), 0, since[name]))
+                self.readings[service.id, SLOW] = ExpressionResult(
+                    alert_firing_since(histories.get(name, {}), 0, since[name])
+                )
 
     async def _look_at_alert(self, evaluator: Evaluator, service: Service, alert: Alert) -> None:
-        kind, duration, now = kind_of(alert), seconds_of(alert.duration), self.clock.wall()
+        kind, duration, now = finding_kind_of_alert(alert), seconds_of(alert.duration), self.clock.wall()
         last = last_reading(self.store.snapshot(), self.readings, service, kind)
         try:
-            since = firing_since(await evaluator.read_history(alert.expr, duration, now), duration, last.firing_since)
+            since = alert_firing_since(
+                await evaluator.read_history(alert.expr, duration, now), duration, last.firing_since
+            )
             missing = () if since else missing_metrics(await evaluator.read_exporters(alert.expr, now))
-            found = Reading(since, Trouble.NO_METRIC if missing else None, missing)
+            found = ExpressionResult(since, ExpressionProblem.NO_METRIC if missing else None, missing)
         except (QueryRefused, InvalidArgument) as error:
-            found = Reading(last.firing_since, _trouble_of(error))
+            found = ExpressionResult(last.firing_since, _trouble_of(error))
         self._note(service, kind, found)
 
     async def _look_at_total(self, evaluator: Evaluator, service: Service) -> None:
@@ -115,7 +125,7 @@ class ExpressionWatch:
             exporters = await evaluator.read_exporters(expression, now)
             targets = await evaluator.count_targets(now)
         except (QueryRefused, InvalidArgument) as error:
-            self._note(service, AUTOSCALING, Reading(trouble=_trouble_of(error)))
+            self._note(service, AUTOSCALING, ExpressionResult(trouble=_trouble_of(error)))
             return
         if len(values) == 1 and math.isfinite(values[0]):
             is_complete = _are_all_scraped(self.store.snapshot(), service, exporters, targets)
@@ -123,15 +133,21 @@ class ExpressionWatch:
                 self.clock.monotonic(),
                 ExpressionValue(expression, max(0.0, values[0]), is_complete),
             )
-            self._note(service, AUTOSCALING, Reading())
+            self._note(service, AUTOSCALING, ExpressionResult())
             return
         self._totals.pop(service.id, None)
         missing = missing_metrics(exporters)
-        trouble = Trouble.SEVERAL_SERIES if len(values) > 1 else Trouble.NO_METRIC if missing else Trouble.NO_VALUE
-        self._note(service, AUTOSCALING, Reading(None, trouble, missing))
+        trouble = (
+            ExpressionProblem.SEVERAL_SERIES
+            if len(values) > 1
+            else ExpressionProblem.NO_METRIC
+            if missing
+            else ExpressionProblem.NO_VALUE
+        )
+        self._note(service, AUTOSCALING, ExpressionResult(None, trouble, missing))
 
-    def _note(self, service: Service, kind: str, found: Reading) -> None:
-        last, now = self.readings.get((service.id, kind), Reading()), self.clock.wall()
+    def _note(self, service: Service, kind: str, found: ExpressionResult) -> None:
+        last, now = self.readings.get((service.id, kind), ExpressionResult()), self.clock.wall()
         since = last.troubled_since if last.trouble and found.trouble else now
         self.readings[service.id, kind] = replace(found, troubled_since=since, seen_at=now)
 
@@ -144,17 +160,21 @@ def _is_watched(service: Service) -> bool:
     return _has_expressions(service) or bool(service.spec.routes)
 
 
-def _trouble_of(error: SwarmError) -> Trouble:
-    return Trouble.TOO_COSTLY if isinstance(error, QueryRefused) and error.is_timeout else Trouble.REFUSED
+def _trouble_of(error: SwarmError) -> ExpressionProblem:
+    return (
+        ExpressionProblem.TOO_COSTLY
+        if isinstance(error, QueryRefused) and error.is_timeout
+        else ExpressionProblem.REFUSED
+    )
 
 
 def _are_all_scraped(
     snapshot: Snapshot, service: Service, exporters: Mapping[str, set[str]], targets: Mapping[str, int]
 ) -> bool:
     """Whether Prometheus reads all tasks that export the metrics. If one metric is missing, any task might have it."""
-    scope, names = scope_of(snapshot, service), set().union(*exporters.values())
+    scope, names = promql_scope_of(snapshot, service), set().union(*exporters.values())
     return all(
         targets.get(each.spec.name, 0) >= max(1, len(scraped_tasks(snapshot, each))) * len(scraping.ports)
-        for each, scraping in labelled_services(snapshot)
-        if each.spec.name in names or (missing_metrics(exporters) and scope_of(snapshot, each) == scope)
+        for each, scraping in services_with_scrape_label(snapshot)
+        if each.spec.name in names or (missing_metrics(exporters) and promql_scope_of(snapshot, each) == scope)
     )

@@ -12,7 +12,7 @@ from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.specs.promql import Query, Scope, quoted, scoped_query
 
 from orchestrator.api.dashboards.prometheus import Ask
-from orchestrator.core.controllers.firing import LOOK_BACK, History
+from orchestrator.core.controllers.firing import LOOK_BACK, ExpressionHistory
 from orchestrator.prometheus.discovery import MANAGER_JOB
 
 TIMEOUT = 5  # seconds that Prometheus may spend on one query
@@ -32,7 +32,7 @@ class Evaluator:
     def __init__(self, ask: Ask, scope: Scope) -> None:
         self._ask, self._scope = ask, scope
 
-    async def read_history(self, expression: str, duration: float, until: float) -> History:
+    async def read_history(self, expression: str, duration: float, until: float) -> ExpressionHistory:
         """When the expression held, far enough back to tell whether an alert with this duration fires."""
         query = f"count({self._scoped(expression).text}) or {_SCRAPING}"
         found = await self._read_range(query, duration + LOOK_BACK, until)
@@ -64,7 +64,7 @@ class Evaluator:
         found = await self._read_range(f"min by (task_id) ({scrapes}) >= 2", duration + LOOK_BACK, now)
         return {labels["task_id"]: min(values) for labels, values in found}
 
-    async def read_slow_services(self, firing: Collection[str], now: float) -> dict[str, History]:
+    async def read_slow_services(self, firing: Collection[str], now: float) -> dict[str, ExpressionHistory]:
         """The history of the swarm's own alert SlowResponses, by the name of the service. It ignores the scope.
 
         A restart of Prometheus makes a firing alert pending. So that state counts for the services in `firing`."""

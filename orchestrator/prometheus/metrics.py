@@ -20,14 +20,14 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.consensus import Consensus
-from orchestrator.core.controllers.progress import TaskCounts
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.controllers.progress import TaskCounter
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.kinds import KINDS, VOLUME
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.backups.dates import backed_up_at
-from orchestrator.core.volumes.backups.read_back import progress_of
-from orchestrator.core.volumes.homes import copies_of
+from orchestrator.core.volumes.backups.dates import last_backup_at
+from orchestrator.core.volumes.backups.read_back import verification_progress_of
+from orchestrator.core.volumes.primary_nodes import copies_of
 from orchestrator.features.https.state import certificate_states
 from orchestrator.prometheus.counters import TaskCounters
 
@@ -61,8 +61,10 @@ def manager_page(
                 page.add(table.SITE_EXPIRY, site.expires_at, site.name, site.issuer)
         for volume in snapshot.table(VOLUME):
             if volume.spec.backups.target:
-                page.add(table.VOLUME_BACKUP, backed_up_at(volume.backup, now), volume.spec.name)
-                page.add(table.VOLUME_READ_BACK, seconds_of(progress_of(volume).intact_at), volume.spec.name)
+                page.add(table.VOLUME_BACKUP, last_backup_at(volume.backup, now), volume.spec.name)
+                page.add(
+                    table.VOLUME_READ_BACK, seconds_of(verification_progress_of(volume).intact_at), volume.spec.name
+                )
             if not volume.home.node_id:
                 continue
             for copy in copies_of(snapshot, volume):
@@ -135,7 +137,7 @@ def _add_tasks(page: Page, snapshot: Snapshot, counters: TaskCounters) -> None:
 
 def _add_services(page: Page, snapshot: Snapshot, counters: TaskCounters, term: int) -> None:
     """A service that is being removed may have a successor of the same name. Their tasks are added up."""
-    tasks_of = TaskCounts(snapshot)
+    tasks_of = TaskCounter(snapshot)
     for service in snapshot.services:
         labels = service.spec.name, service.spec.labels.get(STACK_LABEL, "")
         counted = tasks_of.of(service)
@@ -146,7 +148,7 @@ def _add_services(page: Page, snapshot: Snapshot, counters: TaskCounters, term: 
         page.add(table.TASKS_SERVING, snapshot.tasks.count_serving(service.id), *labels)
         if not service.removing and (team := snapshot.teams.owner_of(service.spec.name)) is not None:
             page.add(table.SERVICE_TEAM, 1, *labels, team.spec.name)
-        if clone_owning(snapshot, service.spec.name) and not service.removing:
+        if find_owning_clone(snapshot, service.spec.name) and not service.removing:
             page.add(table.SERVICE_CLONE, 1, *labels)
         ended = counters.ended_in(term).get(service.id, _NONE)
         for state in _ENDS:

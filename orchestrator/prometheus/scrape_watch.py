@@ -13,10 +13,10 @@ from swarm.monitoring.scrapes import MAX_SAMPLES, TASKS_JOB
 
 from orchestrator.api.dashboards.prometheus import Ask, Prometheus
 from orchestrator.api.nodes.agents import AgentChannel
-from orchestrator.core.queries.scraping import has_scrape_label, labelled_services, scraped_tasks
+from orchestrator.core.queries.scraping import has_scrape_label, scraped_tasks, services_with_scrape_label
 from orchestrator.core.store import Snapshot, Store, kinds
 from orchestrator.core.store.rounds import Rounds
-from orchestrator.features.findings.finding import FailedScrape, Unscraped
+from orchestrator.features.findings.finding import FailedScrape, UnscrapedService
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.workloads.scrapes import MAX_AGE
 from orchestrator.prometheus.task_relay import FAILED, MAX_REASON
@@ -35,7 +35,7 @@ async def watch_scrapes(store: Store, to_agent: AgentChannel, observer: Observer
     rounds = Rounds(store, [kinds.SERVICE], has_scrape_label, INTERVAL)
     while True:
         await rounds.wait()
-        if not any(labelled_services(store.snapshot())):
+        if not any(services_with_scrape_label(store.snapshot())):
             observer.unscraped = {}
             continue
         with suppress(SwarmError):  # the last answer stays; a Prometheus that does not run has a finding of its own
@@ -54,14 +54,14 @@ async def read_targets(ask: Ask) -> tuple[list[Labels], Errors]:
 
 
 def unscraped_services(
-    snapshot: Snapshot, rows: Sequence[Labels], errors: Errors, before: Mapping[str, Unscraped], now: float
-) -> dict[str, Unscraped]:
+    snapshot: Snapshot, rows: Sequence[Labels], errors: Errors, before: Mapping[str, UnscrapedService], now: float
+) -> dict[str, UnscrapedService]:
     """The services that Prometheus fails to scrape, by id. It does no I/O."""
     by_name: dict[str, list[Labels]] = defaultdict(list)
     for row in rows:
         by_name[row.get("service", "")].append(row)
     found = {}
-    for service, scraping in labelled_services(snapshot):
+    for service, scraping in services_with_scrape_label(snapshot):
         own, tasks = by_name[service.spec.name], {task.id for task in scraped_tasks(snapshot, service)}
         failures = tuple(
             FailedScrape(row["task_id"], int(row["port"]), _reason(errors.get((row["task_id"], row["port"]), "")))
@@ -71,7 +71,7 @@ def unscraped_services(
         if failures or (tasks and not any("port" in row for row in own)):
             last = before.get(service.id)
             since = last.since if last is not None and now - last.seen_at < MAX_AGE else now
-            found[service.id] = Unscraped(since, now, failures, is_direct=bool(own) and not failures)
+            found[service.id] = UnscrapedService(since, now, failures, is_direct=bool(own) and not failures)
     return found
 
 

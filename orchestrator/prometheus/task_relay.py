@@ -16,7 +16,7 @@ from swarm.v1.monitoring_pb2_grpc import NodeUsageStub
 from swarm.v1.types_pb2 import Task
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
-from orchestrator.core.queries.scraping import scraping_of
+from orchestrator.core.queries.scraping import scrape_settings_of
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.states import is_live
 
@@ -64,7 +64,7 @@ def _request(snapshot: Snapshot, task: Task, port: str) -> ScrapeTaskRequest | N
     service = snapshot.services.get(task.service_id)
     if service is not None and is_live(task) and task.node_id in snapshot.nodes:
         with suppress(InvalidArgument):
-            if (scraping := scraping_of(service)) and port in map(str, scraping.ports):
+            if (scraping := scrape_settings_of(service)) and port in map(str, scraping.ports):
                 return ScrapeTaskRequest(task_id=task.id, port=int(port), path=scraping.path)
     return None
 

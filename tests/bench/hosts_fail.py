@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 
 from orchestrator.core.dispatcher.leader.fitness import RELAPSE_RECOVERY
-from orchestrator.core.queries.tunnels import SETTLED
+from orchestrator.core.queries.tunnels import TUNNEL_SETTLE_TIME
 from tests.bench.ours import usable
 from tests.bench.reporting import say
 from tests.bench.scale.swarm import large_swarm, until
@@ -73,7 +73,7 @@ class Bench:
         lab.wait_ready(timeout=RELAPSE_RECOVERY + CONVERGENCE)
         for problem in lasting(lambda: rules.ended(observing.problems(lab), ()), CONVERGENCE):
             say(f"status still says: {problem}")
-        time.sleep(SETTLED)  # a node that has just returned is no witness
+        time.sleep(TUNNEL_SETTLE_TIME)  # a node that has just returned is no witness
         self._roles = {
             "uploads": lab.running(f"{SHOP}_web")[0].node,
             "address": observing.holder(lab, self._clients.shop.address),

@@ -34,11 +34,11 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 from swarm.v1.types_pb2 import Volume
 
 from agent.host.layout import Directories
-from agent.volumes.blocks.patches import Baseline
+from agent.volumes.blocks.patches import PatchBaseline
 from agent.volumes.replication.capture import Quiesce, capture
-from agent.volumes.replication.comparison.receiver import ComparedCopies
-from agent.volumes.replication.comparison.schedule import Comparisons
-from agent.volumes.replication.rounds import Round, copy_round
+from agent.volumes.replication.comparison.receiver import ChecksumResponder
+from agent.volumes.replication.comparison.schedule import ComparisonScheduler
+from agent.volumes.replication.rounds import RoundResult, copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.transfer import CopyTarget
 from agent.volumes.store import VolumeStore
@@ -159,7 +159,9 @@ def receive(host: Host, port: Connection) -> None:
     async def serve() -> None:
         store, server, material = store_on(host), RpcServer(), AUTHORITY.node("n2", WORKER)
         volumes = [copied_volume(name) for name in ("data", "files")]
-        service = NodeCopiesService(store.copies, "n2", lambda: volumes, compared=ComparedCopies(store, SystemClock()))
+        service = NodeCopiesService(
+            store.copies, "n2", lambda: volumes, compared=ChecksumResponder(store, SystemClock())
+        )
         add_NodeCopiesServicer_to_server(service, server.server)
         port.send(server.listen_tls("127.0.0.1:0", lambda: material))
         await server.start()
@@ -180,13 +182,13 @@ class Primary:
     def __init__(self, store: VolumeStore, name: str, target: CopyTarget) -> None:
         self.volume, self.source, self.scratch = copied_volume(name), store.path(name), store.scratch
         self.frozen: Quiesce = nullcontext
-        self._targets, self._baseline, self._changed = {"n2": target}, Baseline(), asyncio.Event()
-        self._comparisons = Comparisons(store, SystemClock(), self._changed.set)
+        self._targets, self._baseline, self._changed = {"n2": target}, PatchBaseline(), asyncio.Event()
+        self._comparisons = ComparisonScheduler(store, SystemClock(), self._changed.set)
         self._comparisons.update_volumes([self.volume])
         self._start = CopyTransfer.Start(volume=name, generation=1)
         self.source.mkdir(parents=True)
 
-    async def round(self) -> Round:
+    async def round(self) -> RoundResult:
         began, frozen = time.monotonic(), self._comparisons.quiesce_with_reads(self.volume, self.frozen)
         options = {"scratch": self.scratch, "baseline": self._baseline}
         made = await copy_round(self._start, self.source, self._targets, frozen, SystemClock(), **options)

@@ -12,7 +12,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
-from agent.volumes.blocks.files import opened, path_of
+from agent.volumes.blocks.files import descriptor_path, opened
 from tests.support.lab import TestLab
 from tests.support.labs.volumes import copies_on
 from tests.support.volumes.compared_pair import rot
@@ -98,8 +98,8 @@ def test_a_large_file_is_copied_by_its_changed_blocks(lab: TestLab) -> None:
 
     def has_five_patched_copies() -> bool:
         with opened(str(place / "complete/content"), os.O_RDONLY) as copy:  # a round may exchange it meanwhile
-            last = len(Path(path_of(copy), "log").read_text().split())
-            table = Path(path_of(copy), "table").read_bytes()
+            last = len(Path(descriptor_path(copy), "log").read_text().split())
+            table = Path(descriptor_path(copy), "table").read_bytes()
         numbers = {table[start : start + 8].split()[0] for start in range(0, len(table), 8192)} - {b"y"}
         if list(place.glob("spares/*")):
             seen[last] = sorted(map(int, numbers))

@@ -31,10 +31,10 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 from agent.host.layout import Directories
 from agent.volumes import unfinished
 from agent.volumes.blocks import changes, files
-from agent.volumes.blocks.patches import Baseline
-from agent.volumes.replication.comparison.receiver import ComparedCopies
-from agent.volumes.replication.comparison.sender import Comparison
-from agent.volumes.replication.rounds import Round, copy_round
+from agent.volumes.blocks.patches import PatchBaseline
+from agent.volumes.replication.comparison.receiver import ChecksumResponder
+from agent.volumes.replication.comparison.sender import ChecksumComparison
+from agent.volumes.replication.rounds import RoundResult, copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.store import VolumeStore
 from tests.support.file_writers import PAGE, FileWriter
@@ -134,7 +134,7 @@ class Nodes:
             self._programs.change()
 
     def _start_primary(self) -> None:
-        self._copying.baseline, self._comparison = Baseline(), None
+        self._copying.baseline, self._comparison = PatchBaseline(), None
         self._programs = Programs(self.source, random.Random(self._draw.random()), self._kind)
 
     def _stop_primary(self) -> None:
@@ -147,7 +147,7 @@ class Nodes:
         store = VolumeStore(Directories(self.receiver.place / "state", self.receiver.place / "run"))
         self._copies, self._server, self._comparison = store.copies, RpcServer(), None
         await self._copies.finish_interrupted_set()
-        compared, material = ComparedCopies(store, SystemClock()), AUTHORITY.node("n2", WORKER)
+        compared, material = ChecksumResponder(store, SystemClock()), AUTHORITY.node("n2", WORKER)
         service = NodeCopiesService(self._copies, "n2", lambda: [self._copying.volume], compared=compared)
         add_NodeCopiesServicer_to_server(service, self._server.server)
         self._copying.port = self._server.listen_tls("127.0.0.1:0", lambda: material)
@@ -157,7 +157,7 @@ class Nodes:
         if self.primary.is_on and not self._may_differ:  # or a write could hide what the comparison must find
             self._programs.change()
 
-    async def _round(self, draw: random.Random) -> Round:
+    async def _round(self, draw: random.Random) -> RoundResult:
         """Programs write before the round and during it, except in a freeze."""
         copying, pauses = self._copying, [draw.expovariate(20) for _ in range(draw.choice([0, 4, 16]))]
         frozen = asyncio.Lock()
@@ -200,18 +200,18 @@ class Nodes:
         made = await self._round(random.Random(self._draw.random()))
         self._seconds, self._steps = time.monotonic() - began, next(steps)
         assert not made.problems
-        assert not changes.why_not_followed(self.source)
+        assert not changes.why_writes_are_not_traced(self.source)
         await self._check()
         await self._compare(made, began)
         self.counts["whole rounds"] += 1
         self.counts["whole rounds with patches"] += bool(self._copying.baseline.recently_patched_files())
 
-    async def _compare(self, made: Round, began: float) -> None:
+    async def _compare(self, made: RoundResult, began: float) -> None:
         """Judges the round, and scans the files until the comparison needs the next one."""
         self.on_step = lambda: None
         if self._comparison is None or self._comparison.record.session != made.comparisons["n2"].session:
             target, record = self._copying.target(), made.comparisons["n2"]
-            self._comparison = Comparison("data", 1, self.source, target, record, SystemClock())
+            self._comparison = ChecksumComparison("data", 1, self.source, target, record, SystemClock())
         comparison, found_at = self._comparison, seconds_of(self._comparison.record.result.found_at)
         await comparison.after_round(began, is_complete=True)
         if seconds_of((result := comparison.record.result).found_at) > found_at:

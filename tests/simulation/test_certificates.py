@@ -16,11 +16,11 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
 
 from orchestrator.core.store import Change, Create, Remove, Store, Update, copy_of, kinds
-from orchestrator.features.findings.routes.sites import site_findings
+from orchestrator.features.findings.routes.sites import route_certificate_findings
 from orchestrator.features.https import orders
-from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of
+from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, acme_directory_url
 from orchestrator.features.https.orders import DAY, HOUR, MINUTE, WEEK
-from orchestrator.features.https.upkeep import upkeep
+from orchestrator.features.https.upkeep import reconcile_certificates
 
 SHOP = "shop.example.com"
 OTHER = "https://ca.example.org/directory"
@@ -63,14 +63,14 @@ class World:
         return found
 
     def findings(self) -> list[Finding]:
-        return list(site_findings(self.snapshot, self.now))
+        return list(route_certificate_findings(self.snapshot, self.now))
 
     def run(self, seconds: float, step: float = 0.0) -> None:
         end = self.now + seconds
         while self.now < end:
             self.now += step or seconds
-            directory = directory_of(self.snapshot.cluster.spec.acme, in_lab=False)
-            self.apply(*upkeep(self.snapshot, directory, self.now, sign=self._sign, ids=self.ids))
+            directory = acme_directory_url(self.snapshot.cluster.spec.acme, in_lab=False)
+            self.apply(*reconcile_certificates(self.snapshot, directory, self.now, sign=self._sign, ids=self.ids))
             for domain in orders.due_domains(self.snapshot, self.checked, (), self.now).checks:
                 problem = SiteProblem(kind=self.check_kind, problem="wrong") if domain in self.wrong_records else None
                 result = AcmeResult(problem=problem, renew=self.suggested, registered_domain="example.com")

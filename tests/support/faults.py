@@ -77,7 +77,7 @@ class Certificates:
     def __init__(self, lab: TestLab, directory: Path) -> None:
         file = directory / "authority"
         lab.swarmctl("swarm", "snapshot", "save", "--no-images", str(file))
-        cluster = load(recovery.inspect(file).index, recovery.state_of(file))[0].cluster
+        cluster = load(recovery.inspect(file).index, recovery.read_saved_state(file))[0].cluster
         assert cluster is not None
         self._lab = lab
         self._authority = RootAuthority.from_cluster(cluster)

@@ -3,7 +3,7 @@
 from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.images.publishing import image_of
+from orchestrator.core.images.publishing import image_from_variants
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.manager.bootstrap import with_defaults
 
@@ -67,7 +67,7 @@ class World:
             )
             for architecture, image_id in image_ids.items()
         ]
-        image = image_of(variants)
+        image = image_from_variants(variants)
         image.names.add(name=name)
         self.apply(Create(image))
         return image.id

@@ -12,7 +12,7 @@ from swarm.rpc.servers import RpcServer
 
 from orchestrator.api.users.sessions import UsersService
 from orchestrator.core.identity.authority import Subject
-from orchestrator.core.teams.sight import is_hidden_from
+from orchestrator.core.teams.visibility import is_hidden_from
 from tests.support.managers.api import ServedApi
 from tests.support.managers.certificates import TestAuthority
 

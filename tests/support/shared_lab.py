@@ -136,7 +136,7 @@ def _stored(lab: TestLab) -> Snapshot:
     with tempfile.NamedTemporaryFile() as file:
         path = Path(file.name)
         path.write_bytes(lab.ask(save))
-        return persistence.load(recovery.inspect(path).index, recovery.state_of(path))[0]
+        return persistence.load(recovery.inspect(path).index, recovery.read_saved_state(path))[0]
 
 
 def _contents(snapshot: Snapshot) -> list[str]:

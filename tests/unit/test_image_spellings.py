@@ -62,13 +62,13 @@ def test_a_login_for_docker_hub_closes_all_but_its_official_images() -> None:
 def test_a_trust_rule_covers_its_image_and_no_other(spellings: tuple[str, ...]) -> None:
     for stored in spellings:
         snapshot = state(TrustRule(id="r1", spec=TrustRuleSpec(name=stored)))
-        assert {name for name in (*NGINX, *SHOP, *OTHERS) if trust.rule_of(snapshot, name)} == set(spellings)
+        assert {name for name in (*NGINX, *SHOP, *OTHERS) if trust.trust_rule_for(snapshot, name)} == set(spellings)
 
 
 @pytest.mark.parametrize("repository", ["docker.io/nginx", "docker.io/library/nginx"])
 def test_a_stored_verification_is_found(repository: str) -> None:
     stored = VerifiedImage(id=f"{repository}@{DIGEST}", verification=Verification(result=Verification.RESULT_SIGNED))
-    assert {trust.id_of(state(stored), trust.ImageUse(name, DIGEST)) for name in NGINX} == {stored.id}
+    assert {trust.verification_id(state(stored), trust.ImageUse(name, DIGEST)) for name in NGINX} == {stored.id}
 
 
 @pytest.mark.parametrize(("stored", "spellings"), [("docker.io", NGINX), ("ghcr.io", SHOP), ("ghcr.io:443", SHOP)])
@@ -121,7 +121,9 @@ def test_a_malformed_stored_name_raises_nothing() -> None:
     rules = (TrustRule(id=name, spec={"name": name}) for name in ("*", "No Rule"))
     snapshot = state(types.Service(id="s1", spec=spec), *rules)
     assert catalog.services_using_name(snapshot, "web:latest") == []
-    assert [rule.name for _, rule, _ in trust.violations(snapshot, trust.needed_images(snapshot))] == ["*"]
+    assert [
+        rule.name for _, rule, _ in trust.find_trust_violations(snapshot, trust.running_and_rollback_images(snapshot))
+    ] == ["*"]
 
 
 def test_dockers_api_removes_only_the_name_of_docker_hub() -> None:

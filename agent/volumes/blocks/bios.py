@@ -16,7 +16,7 @@ from agent.volumes.blocks.ranges import Ranges
 MAX_RUNNING = 200_000  # writes; more would take too much memory
 
 
-class Bios:
+class RunningWriteTracker:
     """Tracks the block I/O writes (bios) that a device has queued but not completed yet.
 
     `reports_parts` is true if the device reports a completion for each part of a split bio."""

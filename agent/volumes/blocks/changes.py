@@ -23,8 +23,8 @@ from pathlib import Path
 from weakref import WeakSet
 
 from agent.volumes.blocks.files import reflink
-from agent.volumes.blocks.ranges import Ranges, gaps, intersect_ranges, union
-from agent.volumes.blocks.trace import Trace
+from agent.volumes.blocks.ranges import Ranges, intersect_ranges, invert_ranges, union
+from agent.volumes.blocks.trace import DiskWriteTrace
 
 log = logging.getLogger(__name__)
 
@@ -54,10 +54,10 @@ class BlockChanges:
 
     @property
     def holes(self) -> Ranges:
-        return intersect_ranges(gaps(self.data), [(0, self.size)])
+        return intersect_ranges(invert_ranges(self.data), [(0, self.size)])
 
 
-class ChangedBlocks:
+class ChangedBlockTracker:
     """Tracks which blocks of one file are written, for as long as this object lives."""
 
     def __init__(self, disk: _TracedDisk) -> None:
@@ -91,7 +91,7 @@ class ChangedBlocks:
             self.record_disk_writes()
             if self._written is None or self._disk.is_closed or len(sectors) > MAX_RANGES:
                 return None
-            before, untouched = self._places, gaps(self._written)
+            before, untouched = self._places, invert_ranges(self._written)
             self._places, self._sectors = places, sectors
             self._written = intersect_ranges(
                 union(self._disk.running()), sectors
@@ -102,7 +102,7 @@ class ChangedBlocks:
             for shift in places.keys() & before.keys()
             for start, end in intersect_ranges(intersect_ranges(places[shift], before[shift]), untouched)
         )
-        return BlockChanges(intersect_ranges(data, gaps(same)), data, size)
+        return BlockChanges(intersect_ranges(data, invert_ranges(same)), data, size)
 
     def forget_extents(self) -> None:
         """Forgets where the file's blocks lie on the disk, so that the next `take_changes` reports all of them as changed."""
@@ -119,7 +119,7 @@ class ChangedBlocks:
             self._written = union(self._written, own) if len(self._written) < MAX_RANGES else None
 
 
-def follow(directory: Path) -> ChangedBlocks | None:
+def track_changed_blocks(directory: Path) -> ChangedBlockTracker | None:
     """Returns a tracker of changed blocks for one file on the file system of `directory`.
 
     Returns None if the kernel cannot trace the writes to that disk. Blocks, and raises OSError."""
@@ -131,15 +131,15 @@ def follow(directory: Path) -> ChangedBlocks | None:
             try:
                 _disks[key] = _TracedDisk(directory)
             except OSError as error:
-                if str(error) != why_not_followed(directory):
+                if str(error) != why_writes_are_not_traced(directory):
                     log.info("the writes to the disk of %s cannot be traced: %s", directory, error)
                 _refused[key] = time.monotonic() + RETRY_DELAY, str(error)
                 return None
             _refused.pop(key, None)
-        return ChangedBlocks(_disks[key])
+        return ChangedBlockTracker(_disks[key])
 
 
-def why_not_followed(directory: Path) -> str:
+def why_writes_are_not_traced(directory: Path) -> str:
     """Why the kernel could not trace the writes to the disk of `directory` at the last attempt. Empty if it could. Raises
     OSError."""
     return _refused.get(_disk_key(directory), (0.0, ""))[1]
@@ -155,9 +155,9 @@ class _TracedDisk:
 
     def __init__(self, directory: Path) -> None:
         self.device, self.is_closed = directory.stat().st_dev, False
-        self.files: WeakSet[ChangedBlocks] = WeakSet()
+        self.files: WeakSet[ChangedBlockTracker] = WeakSet()
         self.recent: Ranges = []  # writes that some files have not noted yet
-        self._trace = Trace(self.device)
+        self._trace = DiskWriteTrace(self.device)
         self.running = self._trace.running
         try:
             self._test_trace(directory)
@@ -171,7 +171,7 @@ class _TracedDisk:
         """Tests the trace with a temporary file. Raises OSError if the trace misses a change.
 
         The test overwrites one block of the file. If the file system has reflinks, it also makes one into the file."""
-        blocks, size = ChangedBlocks(self), 3 * (block := max(BLOCK, os.statvfs(directory).f_bsize))
+        blocks, size = ChangedBlockTracker(self), 3 * (block := max(BLOCK, os.statvfs(directory).f_bsize))
         with tempfile.TemporaryFile(dir=directory, buffering=0) as file, tempfile.TemporaryFile(dir=directory) as twin:
             file.write(bytes(size))
             blocks.take_changes(file.fileno(), size)

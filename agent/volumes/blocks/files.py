@@ -17,14 +17,14 @@ FLUSHED_BYTES = 8 << 20  # a database's commit may have to wait until so much is
 _FICLONE, _PUNCH_HOLE = 0x40049409, 3  # from linux/fs.h and linux/falloc.h
 
 
-def read(file: int, ranges: Ranges) -> Iterator[tuple[int, bytes]]:
+def read_ranges(file: int, ranges: Ranges) -> Iterator[tuple[int, bytes]]:
     """Reads these byte ranges in pieces, and yields the offset and data of each. The file may be open with O_DIRECT."""
     with mmap.mmap(-1, PIECE_BYTES) as aligned:
         for start, end in split_ranges(ranges, PIECE_BYTES):
             yield start, aligned[: os.preadv(file, [memoryview(aligned)[: end - start]], start)]
 
 
-def write(file: int, parts: Iterable[tuple[int, bytes]], check: Callable[[int], None]) -> None:
+def write_parts(file: int, parts: Iterable[tuple[int, bytes]], check: Callable[[int], None]) -> None:
     """Writes the parts at their offsets. `check` is called with the size of each part, and may raise to stop the
     writing.
 
@@ -45,14 +45,14 @@ def write(file: int, parts: Iterable[tuple[int, bytes]], check: Callable[[int], 
 def data_ranges(file: int) -> Ranges:
     """The ranges of the file that are not holes."""
     found, end = [], 0
-    with ignoring(errno.ENXIO):  # no data follows
+    with ignoring_errnos(errno.ENXIO):  # no data follows
         while True:
             start = os.lseek(file, end, os.SEEK_DATA)
             found.append((start, end := os.lseek(file, start, os.SEEK_HOLE)))
     return found
 
 
-def shape(file: int, size: int, holes: Ranges) -> None:
+def resize_and_punch_holes(file: int, size: int, holes: Ranges) -> None:
     """Truncates or extends a file to `size` bytes, and punches these holes into it."""
     os.ftruncate(file, size)
     for start, end in intersect_ranges(holes, data_ranges(file)) if holes else ():
@@ -61,13 +61,13 @@ def shape(file: int, size: int, holes: Ranges) -> None:
 
 def reflink(old: int, new: int) -> bool:
     """Makes `new` share the blocks of `old`. Returns False if the file system cannot do that."""
-    with ignoring(errno.ENOTSUP, errno.EXDEV, errno.EINVAL, errno.ENOTTY, errno.EAGAIN):
+    with ignoring_errnos(errno.ENOTSUP, errno.EXDEV, errno.EINVAL, errno.ENOTTY, errno.EAGAIN):
         fcntl.ioctl(new, _FICLONE, old)
         return True
     return False
 
 
-def path_of(handle: int) -> str:
+def descriptor_path(handle: int) -> str:
     return f"/proc/self/fd/{handle}"
 
 
@@ -81,7 +81,7 @@ def opened(name: str | bytes, flags: int, directory: int | None = None) -> Itera
 
 
 @contextmanager
-def ignoring(*numbers: int) -> Iterator[None]:
+def ignoring_errnos(*numbers: int) -> Iterator[None]:
     try:
         yield
     except OSError as error:

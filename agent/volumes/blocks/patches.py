@@ -21,9 +21,9 @@ from swarm.v1.copies_pb2 import FilePatch
 
 from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes
-from agent.volumes.blocks.changes import BlockChanges, ChangedBlocks, follow
+from agent.volumes.blocks.changes import BlockChanges, ChangedBlockTracker, track_changed_blocks
 from agent.volumes.blocks.ranges import Ranges, intersect_ranges, union
-from agent.volumes.listing import PATH_GONE_ERRNOS, Settled, Tree, split
+from agent.volumes.listing import PATH_GONE_ERRNOS, SettledFiles, Tree, split
 
 IN_MEMORY = 32 << 20  # bytes of a round's patches; more go to the disk
 BUSY_ROUNDS = 250  # after so many without a change, rsync looks at a file again, and its spares are removed
@@ -33,7 +33,7 @@ BUSY_ROUNDS = 250  # after so many without a change, rsync looks at a file again
 class _TrackedFile:
     """A large file whose changed blocks are tracked from one round of replication to the next."""
 
-    blocks: ChangedBlocks
+    blocks: ChangedBlockTracker
     status: os.stat_result  # at the start of the round
     last: BlockChanges
     settled_ctime: int = 0  # `last` is current while the file has this ctime
@@ -42,7 +42,7 @@ class _TrackedFile:
     busy_for: int = 0  # rounds without a change until rsync handles the file again
 
 
-class Baseline:
+class PatchBaseline:
     """The state of a volume's large files in the last complete round of replication. Patches are relative to it.
 
     `moment` is the id of that round. The baseline is kept in memory only."""
@@ -61,7 +61,7 @@ class Baseline:
                 parent, name = split(path)
                 if (directory := tree.directory(parent)) is not None:
                     with (
-                        files.ignoring(*PATH_GONE_ERRNOS),
+                        files.ignoring_errnos(*PATH_GONE_ERRNOS),
                         files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory) as handle,
                     ):
                         self._track_file(source, path, handle, before.get(path))
@@ -73,8 +73,8 @@ class Baseline:
             known.busy_for = known.busy_for - 1 if known.status.st_ctime_ns == status.st_ctime_ns else BUSY_ROUNDS
             known.status = status
             self.files[path] = known
-        elif (blocks := follow(source)) is not None:
-            with files.opened(files.path_of(handle), os.O_RDONLY) as file:
+        elif (blocks := track_changed_blocks(source)) is not None:
+            with files.opened(files.descriptor_path(handle), os.O_RDONLY) as file:
                 if (everything := blocks.take_changes(file, status.st_size)) is not None:
                     self.files[path] = _TrackedFile(blocks, status, everything)
 
@@ -92,12 +92,12 @@ class Baseline:
             file.unsent, file.is_sent = [], True
 
 
-class Patches:
+class BlockPatches:
     """The changed blocks that one round of replication sends for large files.
 
     Blocks that do not fit into memory go to a temporary file in `directory`."""
 
-    def __init__(self, baseline: Baseline, directory: Path) -> None:
+    def __init__(self, baseline: PatchBaseline, directory: Path) -> None:
         self._baseline = baseline
         self._spool = tempfile.SpooledTemporaryFile(IN_MEMORY, dir=str(directory))  # noqa: SIM115  see `close`
         self._parts: dict[bytes, list[tuple[int, int]]] = {}  # path → offsets and sizes of messages in the spool
@@ -108,7 +108,7 @@ class Patches:
         return path in self._baseline.files
 
     def add_changed_blocks(
-        self, path: bytes, handle: int, status: os.stat_result, check: Callable[[int], None], settled: Settled
+        self, path: bytes, handle: int, status: os.stat_result, check: Callable[[int], None], settled: SettledFiles
     ) -> bool:
         """Adds the blocks that have changed since the last call to the file's patch. Returns False if the file cannot be
         patched, and must be copied whole.
@@ -119,7 +119,7 @@ class Patches:
             return False
         if status.st_ino != known.status.st_ino:  # all its blocks are new, but rsync may find them in the old file
             return False
-        with files.opened(files.path_of(handle), os.O_RDONLY | os.O_DIRECT) as file:
+        with files.opened(files.descriptor_path(handle), os.O_RDONLY | os.O_DIRECT) as file:
             is_same = status.st_ctime_ns == known.settled_ctime
             changes = replace(known.last, changed=[]) if is_same else known.blocks.take_changes(file, status.st_size)
             if changes is None:
@@ -127,7 +127,7 @@ class Patches:
             known.last, known.unsent = changes, union(known.unsent, changes.changed)
             known.settled_ctime = status.st_ctime_ns if settled.includes(status) else 0
             wanted = changes.changed if path in self._parts else intersect_ranges(known.unsent, changes.data)
-            self._spool_blocks(path, files.read(file, wanted), check)
+            self._spool_blocks(path, files.read_ranges(file, wanted), check)
         holes = [edge for hole in changes.holes for edge in hole]
         self._ends[path] = FilePatch(path=path, size=status.st_size, holes=holes)
         self._baseline.files[path] = known
@@ -140,11 +140,11 @@ class Patches:
         About one patch of each round also gets the digest of a random piece. The receiver checks its patched file
         against that digest."""
         end = self._ends[path]
-        end.attributes.CopyFrom(read_attributes(files.path_of(handle), status))
+        end.attributes.CopyFrom(read_attributes(files.descriptor_path(handle), status))
         if self._parts[path] and status.st_size and not secrets.randbelow(len(self._ends)):
             start = end.sample_at = secrets.randbelow(status.st_size) // files.PIECE_BYTES * files.PIECE_BYTES
-            with files.opened(files.path_of(handle), os.O_RDONLY | os.O_DIRECT) as file:
-                end.sample_digest = digest_at(file, start)
+            with files.opened(files.descriptor_path(handle), os.O_RDONLY | os.O_DIRECT) as file:
+                end.sample_digest = digest_of_piece(file, start)
 
     def _spool_blocks(self, path: bytes, found: Iterator[tuple[int, bytes]], check: Callable[[int], None]) -> None:
         parts = self._parts.setdefault(path, [])
@@ -166,9 +166,9 @@ class Patches:
                 yield end
 
 
-def digest_at(file: int, start: int) -> bytes:
+def digest_of_piece(file: int, start: int) -> bytes:
     """The SHA-256 of up to 1 MiB of the file, from the offset `start` on."""
-    ((_, data),) = files.read(file, [(start, start + files.PIECE_BYTES)])
+    ((_, data),) = files.read_ranges(file, [(start, start + files.PIECE_BYTES)])
     return hashlib.sha256(data).digest()
 
 

@@ -31,7 +31,7 @@ def intersect_ranges(one: Ranges, other: Ranges) -> Ranges:
     return found
 
 
-def gaps(ranges: Ranges) -> Ranges:
+def invert_ranges(ranges: Ranges) -> Ranges:
     """The ranges of all bytes outside these ranges."""
     edges = [0, *chain(*ranges), _END]
     return [(start, end) for start, end in ranges_from_edges(edges) if start < end]

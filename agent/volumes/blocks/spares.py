@@ -22,7 +22,7 @@ from swarm.v1.copies_pb2 import FilePatch
 
 from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes, write_attributes, write_times
-from agent.volumes.blocks.patches import BUSY_ROUNDS, digest_at
+from agent.volumes.blocks.patches import BUSY_ROUNDS, digest_of_piece
 from agent.volumes.blocks.ranges import Ranges, intersect_ranges, ranges_from_edges, union
 from agent.volumes.listing import PATH_GONE_ERRNOS, Tree, is_inside, split
 
@@ -46,7 +46,7 @@ class _SpareFile:
         return 0
 
 
-class Spares:
+class SpareFiles:
     """Keeps older versions of one volume's large files. Updating one of them is cheaper than copying the file whole.
 
     The methods block, and raise OSError. The caller holds the lock of the volume's copies (`CopyStore.locked`)."""
@@ -80,13 +80,13 @@ class Spares:
             with Tree(str(tree)) as opened, ExitStack() as stack:
                 directory, handle = opened.directory(parent), None
                 if directory is not None:
-                    with files.ignoring(*PATH_GONE_ERRNOS):
+                    with files.ignoring_errnos(*PATH_GONE_ERRNOS):
                         handle = stack.enter_context(files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory))
                 if directory is None or handle is None or not stat.S_ISREG(os.fstat(handle).st_mode):
                     raise Conflict(f"the copy lacks the file {os.fsdecode(first.path)!r}")
-                old = stack.enter_context(files.opened(files.path_of(handle), os.O_RDONLY))
+                old = stack.enter_context(files.opened(files.descriptor_path(handle), os.O_RDONLY))
                 if _changes_only_times(first, old):
-                    write_times(Path(files.path_of(old)), first.attributes, follow_symlinks=True)
+                    write_times(Path(files.descriptor_path(old)), first.attributes, follow_symlinks=True)
                     continue
                 stack.callback(self._work.unlink, missing_ok=True)
                 self._patch_file(first.path, old, directory, chain([first], messages), check)
@@ -104,7 +104,7 @@ class Spares:
             free.link.rename(self._work)
         with files.opened(str(self._work), os.O_RDWR | (0 if free else os.O_CREAT | os.O_EXCL)) as new:
             if free or not files.reflink(old, new):
-                files.write(new, files.read(old, free.missed if free else files.data_ranges(old)), check)
+                files.write_parts(new, files.read_ranges(old, free.missed if free else files.data_ranges(old)), check)
             written, end = _write_patch(path, new, messages, check)
             os.fdatasync(new)  # or after a power cut, the new time could make rsync skip the file
         write_attributes(self._work, end.attributes, is_new=False)
@@ -128,11 +128,11 @@ def _write_patch(
     """Writes one file's patch from `messages`. Returns the byte ranges that it wrote, and the patch's last message."""
     written: Ranges = []
     for message in messages:
-        files.write(file, ((part.offset, part.data) for part in message.parts), check)
+        files.write_parts(file, ((part.offset, part.data) for part in message.parts), check)
         written += ((part.offset, part.offset + len(part.data)) for part in message.parts)
         if message.HasField("attributes"):
-            files.shape(file, message.size, union(ranges_from_edges(message.holes)))
-            if message.sample_digest and message.sample_digest != digest_at(file, message.sample_at):
+            files.resize_and_punch_holes(file, message.size, union(ranges_from_edges(message.holes)))
+            if message.sample_digest and message.sample_digest != digest_of_piece(file, message.sample_at):
                 raise Conflict(f"the patched file {os.fsdecode(path)!r} differs from the volume's")
             return written, message
     raise InvalidArgument(f"the patch of {os.fsdecode(path)!r} ends before its last message")
@@ -140,7 +140,7 @@ def _write_patch(
 
 def _changes_only_times(patch: FilePatch, file: int) -> bool:
     """Whether the patch leaves the bytes, holes, owner and mode of the file as they are, and changes at most its times."""
-    found = read_attributes(files.path_of(file), status := os.fstat(file))
+    found = read_attributes(files.descriptor_path(file), status := os.fstat(file))
     found.accessed.CopyFrom(patch.attributes.accessed)
     found.modified.CopyFrom(patch.attributes.modified)
     is_alike = (found, status.st_size) == (patch.attributes, patch.size) and not patch.parts

@@ -24,7 +24,7 @@ from swarm.host.mount_table import read_mounts
 from swarm.host.paths import exists
 
 from agent.host.mount_calls import detached_mount
-from agent.volumes.blocks.bios import Bios
+from agent.volumes.blocks.bios import RunningWriteTracker
 from agent.volumes.blocks.ranges import Ranges
 
 SECTOR = 512
@@ -51,7 +51,7 @@ _REMAP_EVENTS = (
 _REMAP = re.compile(rb"^(?:ext4|xfs)_\w+: dev \d.* ino (\w+)", re.MULTILINE)
 
 
-class Trace:
+class DiskWriteTrace:
     """Reads the writes to one block device or partition from the kernel's tracefs. Its methods block, and raise OSError."""
 
     def __init__(self, device: int) -> None:
@@ -182,7 +182,7 @@ def _check_file_system(name: str) -> None:
         raise OSError("XFS has a realtime device")
 
 
-def _bio_tracker_for(disk: Path) -> Bios:
+def _bio_tracker_for(disk: Path) -> RunningWriteTracker:
     """Returns a tracker for the writes to a device of LVM, LUKS or software RAID. Raises OSError for any device whose
     trace events may miss a write."""
     if not exists(disk / "dm") and not exists(disk / "md"):
@@ -191,7 +191,7 @@ def _bio_tracker_for(disk: Path) -> Bios:
         raise OSError(f"{disk.name} is persistent memory")
     if exists(disk / "md") and (level := (disk / "md/level").read_text().strip()) not in _RAID_LEVELS:
         raise OSError(f"{disk.name} has the RAID level {level}")
-    return Bios(reports_parts=exists(disk / "md"))
+    return RunningWriteTracker(reports_parts=exists(disk / "md"))
 
 
 def _remove_trace_instance(instance: Path) -> None:

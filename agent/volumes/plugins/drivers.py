@@ -63,7 +63,7 @@ class Drivers:
         return endpoint
 
     async def run(self) -> None:
-        await check_each(lambda: {*self._states, *discover(self._directories)}, self.require)
+        await check_each_regularly(lambda: {*self._states, *discover(self._directories)}, self.require)
 
 
 async def probe(endpoint: Endpoint) -> str:
@@ -75,7 +75,7 @@ async def probe(endpoint: Endpoint) -> str:
     return "" if isinstance(kinds, list) and "VolumeDriver" in kinds else f"provides no volumes, but {kinds!a:.80}"
 
 
-async def check_each(
+async def check_each_regularly(
     names: Callable[[], Iterable[str]], check: Callable[[str], Awaitable[object]], added: Pulse | None = None
 ) -> None:
     """Calls `check` for each of the `names` regularly, until cancelled.

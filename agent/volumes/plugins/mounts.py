@@ -34,8 +34,8 @@ from swarm.specs.storage.volumes import plugin_of
 from swarm.v1.types_pb2 import VolumeSpec
 
 from agent.host.mounting import unmount
-from agent.volumes.mounting import fill_if_empty, is_dead, is_mounted, mount
-from agent.volumes.plugins.drivers import Drivers, check_each
+from agent.volumes.mounting import fill_if_empty, is_dead_mount, is_mounted, mount
+from agent.volumes.plugins.drivers import Drivers, check_each_regularly
 from agent.volumes.plugins.protocol import Endpoint, PluginDown, PluginRefused
 
 log = logging.getLogger(__name__)
@@ -139,7 +139,7 @@ class PluginVolumes:
 
     async def run(self) -> None:
         """Regularly unmounts the volumes whose mount is broken or unused, until cancelled."""
-        await check_each(lambda: self._mounts, self._unmount_if_broken_or_unused, self._added)
+        await check_each_regularly(lambda: self._mounts, self._unmount_if_broken_or_unused, self._added)
 
     async def _unmount_if_broken_or_unused(self, name: str) -> None:
         known = self._mounts.get(name)
@@ -152,7 +152,7 @@ class PluginVolumes:
                     await self._unmount(name)
 
     async def _is_mount_broken(self, name: str) -> bool:
-        return not is_mounted(self._directory / name) or await is_dead(self._directory / name)
+        return not is_mounted(self._directory / name) or await is_dead_mount(self._directory / name)
 
     async def _mount(self, plugin: Endpoint, name: str) -> None:
         new = self._mounts[name] = _Mount(plugin.name, secrets.token_hex(32))
@@ -194,7 +194,7 @@ class PluginVolumes:
             log.warning("volume %s: %s", name, error)
             is_clean = False
         # Not earlier: JuiceFS must unmount it itself, and rclone 1.73 hangs at its start if it can restore a mount.
-        if known.source and await is_dead(Path(known.source)):
+        if known.source and await is_dead_mount(Path(known.source)):
             await asyncio.to_thread(unmount, Path(known.source))
         elif is_clean:
             await run_shielded(asyncio.to_thread(durable.remove, self._own_filesystem_marker(name)))

@@ -135,7 +135,7 @@ def parse_object(text: bytes) -> dict[str, Any] | None:
     return found if isinstance(found, dict) else {}
 
 
-def masks_of(secrets: Iterable[str]) -> Masks:
+def masks_for_secrets(secrets: Iterable[str]) -> Masks:
     """Returns the masks that hide these secrets in a text. Secrets shorter than MIN_SECRET stay visible."""
     return Masks.of(each.encode() for each in secrets if len(each) >= MIN_SECRET)
 
@@ -143,5 +143,5 @@ def masks_of(secrets: Iterable[str]) -> Masks:
 def sanitize_message(message: str, secrets: Iterable[str]) -> str:
     """Makes a plugin's message safe for a status that read-only users see: one line of limited length, without the
     `secrets`."""
-    text = masks_of(secrets).hide_in_text(message)
+    text = masks_for_secrets(secrets).hide_in_text(message)
     return one_line(" ".join(text.split()).encode(errors="replace").decode())[:MAX_MESSAGE]

@@ -18,7 +18,7 @@ from swarm.v1.node_pb2 import BackUpTogetherResponse
 from swarm.v1.types_pb2 import BackupSet
 
 from agent.host.disk import disk_error
-from agent.volumes.copies import About
+from agent.volumes.copies import VolumeMetadata
 from agent.volumes.replication.freezing import Freezer, Frozen
 from agent.volumes.replication.snapshots import next_copy_metadata, snapshots
 from agent.volumes.store import VolumeStore
@@ -39,7 +39,7 @@ class VolumeBackups:
         after the freeze. Raises SwarmError if the files cannot be captured. Other errors concern one volume, and are in
         its result."""
         results = {each.volume: Result(volume=each.volume) for each in repositories}
-        ready: dict[str, tuple[Restic, About]] = {}
+        ready: dict[str, tuple[Restic, VolumeMetadata]] = {}
         for each in repositories:
             with self._recording_error(results[each.volume]):
                 restic = Restic(each)
@@ -58,7 +58,7 @@ class VolumeBackups:
                         await ready[each.volume][0].remove_old(cache)
         return list(results.values())
 
-    async def _prepare_backup(self, name: str, restic: Restic) -> About:
+    async def _prepare_backup(self, name: str, restic: Restic) -> VolumeMetadata:
         """Prepares the repository, and returns the volume's version for the new backup.
 
         Raises Conflict if the latest backup has writes that the volume lacks."""

@@ -37,12 +37,12 @@ from swarm.host.process import run
 from swarm.host.threads import in_own_thread
 
 from agent.host.disk import disk_error, remove_tree
-from agent.volumes.blocks.changes import why_not_followed
-from agent.volumes.blocks.patches import Patches
+from agent.volumes.blocks.changes import why_writes_are_not_traced
+from agent.volumes.blocks.patches import BlockPatches
 from agent.volumes.file_lists import change_detector, write_list
-from agent.volumes.listing import Settled
+from agent.volumes.listing import SettledFiles
 from agent.volumes.replication.pool import Limits as Limits  # noqa: PLC0414
-from agent.volumes.replication.pool import Pool
+from agent.volumes.replication.pool import StagedFiles
 from agent.volumes.replication.pool import has_reflinks as has_reflinks  # noqa: PLC0414
 from agent.volumes.running_writes import await_writes
 
@@ -55,7 +55,7 @@ type Quiesce = Callable[[], AbstractAsyncContextManager[None]]  # in this contex
 LIMITS = Limits()
 
 
-async def settle(source: Path, clock: Clock, limits: Limits) -> Settled:
+async def sync_running_writes(source: Path, clock: Clock, limits: Limits) -> SettledFiles:
     """Waits for running writes, and syncs the file system of `source`. Raises SwarmError.
 
     The result says which files are now settled: any further change gives them a new ctime."""
@@ -67,13 +67,13 @@ async def settle(source: Path, clock: Clock, limits: Limits) -> Settled:
     except (OSError, RuntimeError) as error:  # the latter if the host has no thread left
         raise InternalError(f"the volume {source.name} cannot be copied: {error}") from error
     await durable.sync_file_system(source)
-    return Settled(before, writing)
+    return SettledFiles(before, writing)
 
 
 async def freeze_too_long_error(source: Path, limits: Limits, expected: float, cause: str = "") -> DeadlineExceeded:
     """Builds the error for refusing to freeze containers, because the freeze would take `expected` seconds."""
     kind = (await run(["findmnt", "--noheadings", "--output=FSTYPE", "--target", source], check=False)).text.split()
-    if not cause and (reason := why_not_followed(source)) and not has_reflinks(source, source.parent):
+    if not cause and (reason := why_writes_are_not_traced(source)) and not has_reflinks(source, source.parent):
         cause = (
             f"its large files are compared whole, because {reason}; put {source.parent} on XFS or btrfs, or on ext4 "
             "on a plain disk, LVM, LUKS or software RAID"
@@ -107,7 +107,7 @@ async def capture_together(
         captures = {}
         for source, target in targets.items():
             listing = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 – the stack closes it
-            await write_list(source, await settle(source, clock, limits), listing)
+            await write_list(source, await sync_running_writes(source, clock, limits), listing)
             made = Capture(source, target.parent, clock, listing, limits, whole=True)
             captures[target] = await stack.enter_async_context(made)
             await made.prepare()
@@ -136,10 +136,10 @@ class Capture:
         limits: Limits,
         *,
         whole: bool,
-        patches: Patches | None = None,
+        patches: BlockPatches | None = None,
     ) -> None:
         self._source, self._clock, self._listing, self._limits = source, clock, listing, limits
-        self._pool = Pool(source, scratch / "pool", listing, limits, patches, whole=whole)
+        self._pool = StagedFiles(source, scratch / "pool", listing, limits, patches, whole=whole)
         self._keeping_up: list[asyncio.Task[None]] = []
         self._thread = ThreadPoolExecutor(1)
         self._processes = AsyncExitStack()
@@ -163,7 +163,7 @@ class Capture:
             await self._run_in_thread(self._pool.add_listed, unsent)
         took = math.inf
         for _ in range(MAX_PASSES):
-            began, settled = self._clock.monotonic(), await settle(self._source, self._clock, self._limits)
+            began, settled = self._clock.monotonic(), await sync_running_writes(self._source, self._clock, self._limits)
             synced = self._clock.monotonic()
             async with self._translating_errors(SYNC_TIMEOUT):
                 changed = await self._changed()

@@ -19,7 +19,7 @@ from swarm.rules.volume_versions import ContentsSource, Relation
 from swarm.v1 import types_pb2 as types
 
 from agent.host.disk import disk_error
-from agent.volumes.copies import About
+from agent.volumes.copies import VolumeMetadata
 from agent.volumes.inventory import is_empty
 from agent.volumes.store import VolumeStore
 
@@ -40,7 +40,7 @@ def check_usable_on(volume: types.Volume, node_id: str) -> None:
         raise FailedPrecondition(f"the volume {volume.spec.name} belongs to another node now, or is moving to one")
 
 
-async def activate(store: VolumeStore, volume: types.Volume, node_id: str, clock: Clock) -> None:
+async def put_chosen_files_into_use(store: VolumeStore, volume: types.Volume, node_id: str, clock: Clock) -> None:
     """Makes the volume's directory hold the contents that the managers chose: this node's copy, its own files, or none.
 
     The node `node_id` calls this before a container uses the volume. It can be interrupted at any point and repeated.
@@ -63,10 +63,12 @@ async def _put_into_use(store: VolumeStore, volume: types.Volume, clock: Clock) 
         _check_files_not_lost(store, volume, own)
     source = ContentsSource.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
     if source is ContentsSource.OWN:
-        await asyncio.to_thread(_record_put_into_use, store, volume, None if exists(place) else About())
+        await asyncio.to_thread(_record_put_into_use, store, volume, None if exists(place) else VolumeMetadata())
         return
     if source is ContentsSource.EMPTY:
-        await protect_copy(store, volume, metadata_after_activation(About(), volume, store.swarm.epoch()), clock)
+        await save_copy_if_newer(
+            store, volume, metadata_when_put_into_use(VolumeMetadata(), volume, store.swarm.epoch()), clock
+        )
     duplicate = ""
     async with store.lock_unused(name), store.copies.locked(name, interrupt_after=0):
         await store.expected.discard(name)
@@ -82,14 +84,14 @@ async def _put_into_use(store: VolumeStore, volume: types.Volume, clock: Clock) 
                 used_at = seconds_of(volume.namesake.used_at) or None
                 await store.change_on_disk(store.replace, name, store.copies.complete_directory(name), spec, used_at)
         store.history.start_new_branch(name)
-        await asyncio.to_thread(_record_put_into_use, store, volume, copy or About(), is_copy=copy is not None)
+        await asyncio.to_thread(_record_put_into_use, store, volume, copy or VolumeMetadata(), is_copy=copy is not None)
         await store.copies.remove_while_locked(name)
     if duplicate:  # last, so that an interruption loses nothing
         store.duplicates[duplicate] = name
         store.swarm.changed()
 
 
-def _has_all_writes(copy: About | None, own: About | None) -> bool:
+def _has_all_writes(copy: VolumeMetadata | None, own: VolumeMetadata | None) -> bool:
     """Whether the copy certainly has all writes of this node's own volume of that name.
 
     False if that volume never had a primary node, because its version then does not advance with writes."""
@@ -98,12 +100,14 @@ def _has_all_writes(copy: About | None, own: About | None) -> bool:
     return volume_versions.contains(copy.version, own.version)
 
 
-def metadata_after_activation(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool = False) -> About:
+def metadata_when_put_into_use(
+    taken: VolumeMetadata, volume: types.Volume, epoch: int, *, is_copy: bool = False
+) -> VolumeMetadata:
     """The metadata that a volume gets when its primary node starts to use the files with the metadata `taken`.
 
     If these files are a copy (`is_copy`), the new version supersedes the files from which that copy was made."""
     version = volume_versions.on_primary(taken.version, volume, epoch)
-    about = About(volume=volume.spec.name, volume_id=volume.id, generation=volume.home.generation)
+    about = VolumeMetadata(volume=volume.spec.name, volume_id=volume.id, generation=volume.home.generation)
     about.version.CopyFrom(volume_versions.superseding(version, [taken.version.term] if is_copy else []))
     if taken.volume_id == volume.id:  # after a snapshot restore, the managers may count from a lower generation
         about.generation = max(about.generation, taken.generation)
@@ -114,7 +118,7 @@ def metadata_after_activation(taken: About, volume: types.Volume, epoch: int, *,
 
 
 def _record_put_into_use(
-    store: VolumeStore, volume: types.Volume, taken: About | None, *, is_copy: bool = False
+    store: VolumeStore, volume: types.Volume, taken: VolumeMetadata | None, *, is_copy: bool = False
 ) -> None:
     """Writes the volume's metadata after this node has put the contents `taken` into use.
 
@@ -122,14 +126,14 @@ def _record_put_into_use(
     name = volume.spec.name
     with store.history.edit_metadata(name) as about:
         about.CopyFrom(
-            metadata_after_activation(about if taken is None else taken, volume, store.swarm.epoch(), is_copy=is_copy)
+            metadata_when_put_into_use(about if taken is None else taken, volume, store.swarm.epoch(), is_copy=is_copy)
         )
         lacks_branch = not about.version.branches
     if lacks_branch and exists(store.path(name)):
         store.history.advance_before_writes(name)
 
 
-def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> None:
+def mark_as_replaced(store: VolumeStore, volume: types.Volume, node_name: str) -> None:
     """Records in the metadata of this node's old contents that the volume is now used on the node `node_name`.
 
     The record is on this node's disk, so restoring a snapshot of the managers' state cannot undo it. Raises OSError."""
@@ -138,19 +142,19 @@ def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> 
             about.successor.CopyFrom(successor)
 
 
-def successor_of(own: About, volume: types.Volume, node_name: str, epoch: int) -> types.Successor:
+def successor_of(own: VolumeMetadata, volume: types.Volume, node_name: str, epoch: int) -> types.Successor:
     """Names the node and the decision (term) that have replaced this node's old files of the volume, whose metadata is
     `own`.
 
     `node_name` is the volume's current primary node. If the files were not replaced, it returns the stored
     `own.successor`."""
-    current = metadata_after_activation(About(), volume, epoch)
+    current = metadata_when_put_into_use(VolumeMetadata(), volume, epoch)
     if not is_replaced_by(own, current):
         return own.successor
     return types.Successor(node_name=node_name, term=current.version.term, since=volume.home.since)
 
 
-async def set_namesakes_aside(store: VolumeStore, clock: Clock) -> None:
+async def rename_moved_namesakes(store: VolumeStore, clock: Clock) -> None:
     """Renames the old files of each namesake that has moved to another node to `NAME.before-TIME`. Raises OSError, InUse.
 
     *Namesakes* are unrelated volumes with the same name on several nodes, such as one for each replica of a service. The
@@ -164,7 +168,7 @@ async def set_namesakes_aside(store: VolumeStore, clock: Clock) -> None:
                     await store.change_on_disk(store.rename, name, superseded_name(store, name, clock.wall()))
 
 
-def is_replaced_by(own: About, current: About) -> bool:
+def is_replaced_by(own: VolumeMetadata, current: VolumeMetadata) -> bool:
     """Whether the managers have replaced this node's files of a volume (`own`) with those that are now in use
     (`current`)."""
     is_earlier = own.volume_id == current.volume_id and own.generation < current.generation
@@ -173,7 +177,7 @@ def is_replaced_by(own: About, current: About) -> bool:
     )
 
 
-def _check_files_not_lost(store: VolumeStore, volume: types.Volume, own: About | None) -> None:
+def _check_files_not_lost(store: VolumeStore, volume: types.Volume, own: VolumeMetadata | None) -> None:
     """Raises FailedPrecondition if this node should have the volume's current files, but they are gone or outdated."""
     place = store.path(volume.spec.name)
     is_current = own is not None and own.volume_id == volume.id and own.generation >= volume.home.generation
@@ -185,7 +189,7 @@ def _check_files_not_lost(store: VolumeStore, volume: types.Volume, own: About |
         )
 
 
-async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About, clock: Clock) -> None:
+async def save_copy_if_newer(store: VolumeStore, volume: types.Volume, incoming: VolumeMetadata, clock: Clock) -> None:
     """Saves this node's copy as a volume `NAME.before-TIME` if it has writes that the `incoming` files lack.
 
     Call this before `incoming` replaces the copy. Raises Conflict if the managers have not decided to give up those
@@ -193,7 +197,7 @@ async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About
     name = volume.spec.name
     async with store.copies.locked(name, interrupt_after=0):
         copy = store.copies.metadata(name)
-        if copy is None or not must_keep(copy, incoming, volume):
+        if copy is None or not must_save_copy(copy, incoming, volume):
             return
         try:
             if exists(store.copies.complete_directory(name)):  # else an earlier attempt has moved it
@@ -209,11 +213,11 @@ async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About
                 await store.copies.remove_while_locked(name)
 
 
-def must_keep(copy: About, incoming: About, volume: types.Volume) -> bool:
+def must_save_copy(copy: VolumeMetadata, incoming: VolumeMetadata, volume: types.Volume) -> bool:
     """Whether a copy must be saved under another name before `incoming` replaces it.
 
     Raises Conflict if it must not be replaced at all, because it has writes that `incoming` should have had."""
-    sent = About(volume_id=volume.id, generation=incoming.generation, version=incoming.version)
+    sent = VolumeMetadata(volume_id=volume.id, generation=incoming.generation, version=incoming.version)
     relation = volume_versions.compare(sent, copy)
     if relation in (Relation.NEWER, Relation.DIVERGED):
         raise Conflict(f"its copy of the volume {volume.spec.name} has writes that the volume lacks, and was kept")

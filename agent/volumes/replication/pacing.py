@@ -11,7 +11,7 @@ BURST = 8.0  # seconds of the rate that a quiet time saves up, so a single move 
 MAX_PAUSE = 2.0  # seconds, however many volumes there are
 
 
-class ScanPace:
+class ScanRateLimiter:
     """Limits a loop over all volumes to `rate` volumes a second on average.
 
     No change is lost in a pause, because the next iteration looks at all volumes again."""

@@ -20,11 +20,11 @@ from swarm.v1.copies_pb2 import FileAttributes
 from agent.host.disk import check_room
 from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes, write_attributes
-from agent.volumes.blocks.changes import ChangedBlocks, follow
-from agent.volumes.blocks.files import ignoring, opened, path_of, reflink
-from agent.volumes.blocks.patches import Patches
+from agent.volumes.blocks.changes import ChangedBlockTracker, track_changed_blocks
+from agent.volumes.blocks.files import descriptor_path, ignoring_errnos, opened, reflink
+from agent.volumes.blocks.patches import BlockPatches
 from agent.volumes.blocks.ranges import intersect_ranges, split_ranges
-from agent.volumes.listing import Settled, Tree, join, record, records, split, version
+from agent.volumes.listing import SettledFiles, Tree, file_version, join, read_records, record, split
 
 _CHUNK_BYTES = 16 << 20
 type _Found = tuple[bytes, int, os.stat_result]  # a relative path, an O_PATH descriptor and its status
@@ -53,26 +53,33 @@ def has_reflinks(source: Path, directory: Path) -> bool:
         return False
 
 
-class Pool:
+class StagedFiles:
     """A scratch directory with the files for a point-in-time copy of `source`, one for each inode.
 
     The caller first adds files while the containers run, then adds the rest while they are frozen, and then calls
     `build`. The methods block. They raise InterruptedError once `abandoned` is set."""
 
     def __init__(
-        self, source: Path, directory: Path, listing: IO[bytes], limits: Limits, patches: Patches | None, *, whole: bool
+        self,
+        source: Path,
+        directory: Path,
+        listing: IO[bytes],
+        limits: Limits,
+        patches: BlockPatches | None,
+        *,
+        whole: bool,
     ) -> None:
         self._limits, self._patches = limits, patches
         self.followed: set[bytes] = set()  # files that may still be written, and whose changed blocks are known
         self.directory = directory
         self.abandoned = False
         self._source, self._listing, self._whole = source, listing, whole
-        self._settled = Settled()
+        self._settled = SettledFiles()
         self._listed_names: dict[bytes, bytearray] = {}  # directory → its listed entries, each followed by a slash
         self._missed: set[bytes] = set()  # listed paths that `add_listed` did not find as they were listed
         self._versions: dict[str, int] = {}  # inode → ctime
         self._updatable: set[str] = set()  # inodes whose copies are updated in place
-        self._blocks: dict[str, ChangedBlocks] = {}  # inode → what has changed since it was copied
+        self._blocks: dict[str, ChangedBlockTracker] = {}  # inode → what has changed since it was copied
         self._is_frozen = False
         self._files: dict[bytes, str] = {}  # path → inode
         self._directories: dict[bytes, FileAttributes] = {}
@@ -84,7 +91,7 @@ class Pool:
         The later steps copy the files in `unsent` even if they have not changed."""
         self.directory.mkdir(exist_ok=True)
         wanted = {}
-        for each in records(self._listing.fileno()):
+        for each in read_records(self._listing.fileno()):
             listed, time, path = each.split(b" ", 2)
             if path:
                 parent, name = split(path)
@@ -94,13 +101,13 @@ class Pool:
         self._check_room(partial(self._open_each, wanted))
         self._missed = set(wanted)
         for path, handle, status in self._open_each(wanted):
-            if version(status) == wanted[path]:
-                with ignoring(errno.ENODATA):  # an attribute was just removed, so this version is outdated
+            if file_version(status) == wanted[path]:
+                with ignoring_errnos(errno.ENODATA):  # an attribute was just removed, so this version is outdated
                     self._add_path(path, handle, status)
                     self._missed.remove(path)
         self._missed.update(unsent)
 
-    def add_before_freeze(self, changed: list[bytes], settled: Settled) -> None:
+    def add_before_freeze(self, changed: list[bytes], settled: SettledFiles) -> None:
         """Copies the changed and new files while the containers still run. Small files that may still be written are
         left for the freeze."""
         self._settled = settled
@@ -121,7 +128,7 @@ class Pool:
             ):
                 followed.add(path)
             elif not stat.S_ISDIR(status.st_mode) and (settled or self._is_worth_tracking(status)):
-                with ignoring(errno.ENODATA):
+                with ignoring_errnos(errno.ENODATA):
                     if self._add_file(handle, status, settled=settled) in self._blocks and not settled:
                         followed.add(path)
         self.followed = followed
@@ -172,9 +179,9 @@ class Pool:
 
         It also adds the other hard links of each captured file to the capture, or rsync would break those links."""
         found = {path: status for path, status in self._changed.items() if status is not None}
-        linked = {version(status): self._files[path] for path, status in found.items() if path in self._files}
+        linked = {file_version(status): self._files[path] for path, status in found.items() if path in self._files}
         with tempfile.TemporaryFile() as new:
-            for each in records(self._listing.fileno()):
+            for each in read_records(self._listing.fileno()):
                 listed, _, path = each.split(b" ", 2)
                 if path not in self._changed:
                     new.write(each + b"\0")
@@ -182,7 +189,7 @@ class Pool:
                         self._files.setdefault(path, linked[listed])
             new.writelines(record(path, status, self._settled) for path, status in found.items())
             new.seek(0)
-            with Path(path_of(self._listing.fileno())).open("wb") as listing:
+            with Path(descriptor_path(self._listing.fileno())).open("wb") as listing:
                 shutil.copyfileobj(new, listing)
 
     def _open_each(self, paths: Iterable[bytes], *, with_new: bool = False) -> Iterator[_Found]:
@@ -221,7 +228,7 @@ class Pool:
 
     def _add_path(self, path: bytes, handle: int, status: os.stat_result) -> None:
         if stat.S_ISDIR(status.st_mode):
-            self._directories[path] = read_attributes(path_of(handle), status)
+            self._directories[path] = read_attributes(descriptor_path(handle), status)
         else:
             self._files[path] = self._add_file(handle, status, settled=True)
 
@@ -231,7 +238,7 @@ class Pool:
         inode = _inode_key(status)
         if self._versions.get(inode) == status.st_ctime_ns:
             return inode
-        copy, attributes = self.directory / inode, read_attributes(path_of(handle), status)
+        copy, attributes = self.directory / inode, read_attributes(descriptor_path(handle), status)
         self._versions.pop(inode, None)
         is_new = inode not in self._updatable or not stat.S_ISREG(status.st_mode)
         self._updatable.discard(inode)
@@ -239,7 +246,7 @@ class Pool:
             self._blocks.pop(inode, None)
             copy.unlink(missing_ok=True)
         if stat.S_ISREG(status.st_mode):
-            with opened(path_of(handle), os.O_RDONLY) as old, opened(str(copy), os.O_RDWR | os.O_CREAT) as new:
+            with opened(descriptor_path(handle), os.O_RDONLY) as old, opened(str(copy), os.O_RDWR | os.O_CREAT) as new:
                 if self._copy_changes(old, new, status, is_new=is_new) or self._copy_whole_file(
                     old, new, status, is_new=is_new
                 ):
@@ -257,13 +264,13 @@ class Pool:
         """Copies only the file's changed blocks. Returns False if they are not known."""
         blocks = self._blocks.pop(_inode_key(status), None)  # so an error cannot lose changes
         if is_new and self._is_worth_tracking(status) and self._limits.max_followed and not self._is_frozen:
-            blocks = follow(self._source)
+            blocks = track_changed_blocks(self._source)
         if blocks is None or (changes := blocks.take_changes(old, status.st_size)) is None:
             return False
         if not (is_new and reflink(old, new)):
-            with opened(path_of(old), os.O_RDONLY | os.O_DIRECT) as direct:
-                files.write(new, files.read(direct, changes.changed), self._check_write)
-        files.shape(new, status.st_size, changes.holes)
+            with opened(descriptor_path(old), os.O_RDONLY | os.O_DIRECT) as direct:
+                files.write_parts(new, files.read_ranges(direct, changes.changed), self._check_write)
+        files.resize_and_punch_holes(new, status.st_size, changes.holes)
         self._blocks[_inode_key(status)] = blocks
         if len(self._blocks) > self._limits.max_followed:
             del self._blocks[min(self._blocks, key=lambda inode: self._blocks[inode].size)]

@@ -25,21 +25,26 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror
-from agent.volumes.copies import About, copy_target_ids
-from agent.volumes.replication.comparison.schedule import Comparisons
+from agent.volumes.copies import VolumeMetadata, copy_target_ids
+from agent.volumes.replication.comparison.schedule import ComparisonScheduler
 from agent.volumes.replication.freezing import Freezer
-from agent.volumes.replication.generations import activate, note_successor, set_namesakes_aside, successor_of
-from agent.volumes.replication.pacing import ScanPace
+from agent.volumes.replication.generations import (
+    mark_as_replaced,
+    put_chosen_files_into_use,
+    rename_moved_namesakes,
+    successor_of,
+)
+from agent.volumes.replication.pacing import ScanRateLimiter
 from agent.volumes.replication.reporting import (
-    has_overtaken_backup,
+    has_caught_up_with_backup,
     may_be_last_copy,
     needs_new_report,
     sort_for_truncation,
     without_progress,
 )
-from agent.volumes.replication.room import RoomReporter, VolumesToMeasure
+from agent.volumes.replication.room import DiskSpaceReporter, VolumesToMeasure
 from agent.volumes.replication.sending import MAX_HOLD_BACK, ConnectToPeer, RoundSender
-from agent.volumes.replication.sizes import ReplacedSizes
+from agent.volumes.replication.sizes import ReplacedVolumeSizes
 from agent.volumes.replication.state import NEVER, SHORT_RETRY_DELAY, ReplicationState, is_leaving
 from agent.volumes.store import VolumeStore
 
@@ -80,8 +85,8 @@ class PrimaryVolumes:
         self._reported: Sequence[types.HeldVolume] = ()
         self._reported_at = -NEVER
         self._reported_contents: Sequence[types.Contents] = ()
-        self._room = RoomReporter(self.store, self.clock, self._volumes_to_measure, self.report)
-        self._comparisons = Comparisons(self.store, self.clock, self.changed)
+        self._room = DiskSpaceReporter(self.store, self.clock, self._volumes_to_measure, self.report)
+        self._comparisons = ComparisonScheduler(self.store, self.clock, self.changed)
         self._sender = RoundSender(
             store=self.store,
             freezer=self.freezer,
@@ -159,7 +164,7 @@ class PrimaryVolumes:
         for each in self.used:  # earlier releases wrote no metadata
             with suppress(OSError):  # the next container tries again
                 await asyncio.to_thread(self.store.history.ensure_version, each.name)
-        sizes, measuring, pace = ReplacedSizes(self.store), None, ScanPace(SCAN_RATE)
+        sizes, measuring, pace = ReplacedVolumeSizes(self.store), None, ScanRateLimiter(SCAN_RATE)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._schedule_rounds(group))
             group.create_task(self._room.run())
@@ -229,7 +234,7 @@ class PrimaryVolumes:
         """Whether the managers need the exact time of a copy now: for a failover or move, or because it is newer than
         the last backup."""
         return any(
-            may_be_last_copy(each, volume, self.clock.wall()) or has_overtaken_backup(each, volume, self._reported)
+            may_be_last_copy(each, volume, self.clock.wall()) or has_caught_up_with_backup(each, volume, self._reported)
             for each in held
             if each not in self._reported and (volume := self.mirror().find(types.Volume, each.volume_id))
         )
@@ -248,23 +253,23 @@ class PrimaryVolumes:
             try:
                 if primary.node_id == self.node_id:
                     if not self._has_current_term(volume, known.get(name)) and self._can_put_into_use(volume):
-                        await activate(store, volume, self.node_id, self.clock)
+                        await put_chosen_files_into_use(store, volume, self.node_id, self.clock)
                 elif primary.node_id and name in known:
                     peer = mirror.peers.get(primary.node_id)
                     node_name = primary.node_id if peer is None else peer.name
                     if successor_of(known[name], volume, node_name, store.swarm.epoch()) != known[name].successor:
-                        await asyncio.to_thread(note_successor, store, volume, node_name)
+                        await asyncio.to_thread(mark_as_replaced, store, volume, node_name)
             except (SwarmError, OSError) as error:
                 log.warning("the volume %s cannot be copied yet: %s", name, error)
                 has_worked = False
         try:
-            await set_namesakes_aside(store, self.clock)
+            await rename_moved_namesakes(store, self.clock)
         except (SwarmError, OSError) as error:
             log.warning("the old files of a moved volume cannot be renamed: %s", error)
             return False
         return has_worked
 
-    def _has_current_term(self, volume: types.Volume, about: About | None) -> bool:
+    def _has_current_term(self, volume: types.Volume, about: VolumeMetadata | None) -> bool:
         """Whether the volume's metadata on this node shows the managers' latest choice of its files, so that nothing is
         left to do."""
         return about is not None and about.version.term == term_of(volume, self.store.swarm.epoch())
@@ -303,7 +308,7 @@ class PrimaryVolumes:
                 found[about.volume] = self._report_of_own_volume(about)
         return [found[name] for name in sorted(found)]
 
-    def _report_of_own_volume(self, about: About) -> types.HeldVolume:
+    def _report_of_own_volume(self, about: VolumeMetadata) -> types.HeldVolume:
         """Builds the report of one of this node's own volumes, with the state of its replication and of its move."""
         progress = self._progress.get(about.volume_id, ReplicationState())
         held = types.HeldVolume(name=about.volume, generation=about.generation, problem=progress.problem)
@@ -348,7 +353,7 @@ class PrimaryVolumes:
 
     async def _schedule_rounds(self, group: asyncio.TaskGroup) -> None:
         """Starts each round of replication when it is due, until cancelled."""
-        pace = ScanPace(SCHEDULING_RATE)
+        pace = ScanRateLimiter(SCHEDULING_RATE)
         while True:
             await pace.pause(len(self._progress))
             now, wake_at = self.clock.monotonic(), NEVER

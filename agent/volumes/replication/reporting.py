@@ -57,7 +57,9 @@ def may_be_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -
     return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
 
 
-def has_overtaken_backup(held: types.HeldVolume, volume: types.Volume, reported: Sequence[types.HeldVolume]) -> bool:
+def has_caught_up_with_backup(
+    held: types.HeldVolume, volume: types.Volume, reported: Sequence[types.HeldVolume]
+) -> bool:
     """Whether this node's copy is now at least as new as the volume's last backup, but was older in the last report.
 
     Until the next report, the managers would advise a restore from that backup instead of a failover to the copy."""

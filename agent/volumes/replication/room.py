@@ -35,7 +35,7 @@ class VolumesToMeasure(NamedTuple):
 
 
 @dataclass(eq=False)
-class RoomReporter:
+class DiskSpaceReporter:
     """Measures the sizes of volumes and the free disk space for their copies and backups.
 
     `report` sends the node's description to the managers, with what `describe` adds."""

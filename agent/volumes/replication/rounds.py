@@ -27,9 +27,9 @@ from swarm.basics.errors import Conflict, DeadlineExceeded, InternalError, Resou
 from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
 from swarm.v1.copies_pb2 import ComparisonRecord, CopyTransfer
 
-from agent.volumes.blocks.patches import Baseline, Patches
+from agent.volumes.blocks.patches import BlockPatches, PatchBaseline
 from agent.volumes.file_lists import largest_files, write_list
-from agent.volumes.listing import Settled
+from agent.volumes.listing import SettledFiles
 from agent.volumes.replication.capture import (
     LIMITS,
     MAX_PASSES,
@@ -38,15 +38,15 @@ from agent.volumes.replication.capture import (
     Limits,
     Quiesce,
     freeze_too_long_error,
-    settle,
+    sync_running_writes,
 )
-from agent.volumes.replication.transfer import CopyTarget, Steps, send
+from agent.volumes.replication.transfer import CopyTarget, PassState, send
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
-class Round:
+class RoundResult:
     """The result of one round of replication, which copies a volume to other nodes."""
 
     contents_at: float  # seconds since the epoch
@@ -67,9 +67,9 @@ async def copy_round(
     changing: bool = False,
     is_unused: bool = False,
     scratch: Callable[[], AbstractAsyncContextManager[Path]] | None = None,
-    baseline: Baseline | None = None,
+    baseline: PatchBaseline | None = None,
     limits: Limits = LIMITS,
-) -> Round:
+) -> RoundResult:
     """Copies `source` to all `targets`, which are keyed by node id. Raises SwarmError if the files cannot be quiesced
     or captured.
 
@@ -81,7 +81,7 @@ async def copy_round(
     * `scratch` makes a directory for a local capture of the last changes.
     * `baseline` tracks the changed blocks of large files. Pass the same one to each round of a volume."""
     passes = _ParallelPasses(targets)
-    round_steps = _RoundSteps(start, source, passes, quiesce, clock, changing, limits, baseline or Baseline())
+    round_steps = _RoundSteps(start, source, passes, quiesce, clock, changing, limits, baseline or PatchBaseline())
     try:
         if is_unused or start.HasField("left_at"):
             await round_steps.send_unused_volume()
@@ -99,7 +99,7 @@ async def copy_round(
         with passes.listing:
             await passes.cancel()
     froze = 0.0 if changing else round_steps.froze
-    return Round(round_steps.at, froze, passes.sent, passes.problems, ahead, passes.comparisons)
+    return RoundResult(round_steps.at, froze, passes.sent, passes.problems, ahead, passes.comparisons)
 
 
 @dataclass
@@ -113,9 +113,9 @@ class _RoundSteps:
     clock: Clock
     changing: bool
     limits: Limits
-    baseline: Baseline
+    baseline: PatchBaseline
     moment: str = field(default_factory=lambda: secrets.token_hex(8))  # joins a partial pass to the one before
-    settled: Settled = field(default_factory=Settled)
+    settled: SettledFiles = field(default_factory=SettledFiles)
     took: float = math.inf  # seconds of the last pass ahead
     expected: float = 0.0  # the same without the sync, so about those of a frozen pass
     at: float = 0.0  # when the files were quiesced
@@ -183,7 +183,7 @@ class _RoundSteps:
 
     async def _capture_and_send(self, directory: Path, unsent: Sequence[bytes]) -> None:
         passes = self.passes
-        with closing(Patches(self.baseline, directory)) as patches:
+        with closing(BlockPatches(self.baseline, directory)) as patches:
             async with Capture(
                 self.source, directory, self.clock, passes.listing, self.limits, whole=False, patches=patches
             ) as capture:
@@ -233,7 +233,7 @@ class _RoundSteps:
 
     async def _sync_and_list_files(self) -> float:
         """Syncs the disk, and lists the volume's files. Returns the monotonic time at which the sync ended."""
-        self.settled = await settle(self.source, self.clock, self.limits)
+        self.settled = await sync_running_writes(self.source, self.clock, self.limits)
         synced = self.clock.monotonic()
         await write_list(self.source, self.settled, self.passes.listing)
         return synced
@@ -256,11 +256,11 @@ class _ParallelPasses:
         self.problems: dict[str, SwarmError] = {}
         self.comparisons: dict[str, ComparisonRecord] = {}
         self.done: set[str] = set()
-        self.missed_files = False  # of the last passes; see `Steps`
-        self.base = ""  # for the next passes; see `Steps`
+        self.missed_files = False  # of the last passes; see `PassState`
+        self.base = ""  # for the next passes; see `PassState`
         self.patched: Sequence[bytes] = ()
         self._targets = targets
-        self._running: dict[str, tuple[asyncio.Task[int], Steps]] = {}
+        self._running: dict[str, tuple[asyncio.Task[int], PassState]] = {}
 
     def remaining_targets(self) -> list[str]:
         """The ids of the nodes that get the next pass: they have neither failed nor got a complete copy."""
@@ -273,7 +273,7 @@ class _ParallelPasses:
         *,
         changing: bool = False,
         partial: bool = False,
-        patches: Patches | None = None,
+        patches: BlockPatches | None = None,
     ) -> None:
         """Runs one whole rsync pass to all waiting targets, without pausing for a freeze of the containers."""
         self.begin(start, source, changing=changing, partial=partial, patches=patches)
@@ -288,11 +288,11 @@ class _ParallelPasses:
         *,
         changing: bool,
         partial: bool = False,
-        patches: Patches | None = None,
+        patches: BlockPatches | None = None,
     ) -> None:
         """Connects to each remaining target for one rsync pass. No file is read before `start_reading`."""
         for id_ in self.remaining_targets():
-            steps = Steps(self.listing, partial, patches, self.base, self.patched)
+            steps = PassState(self.listing, partial, patches, self.base, self.patched)
             work = send(self._targets[id_], start, source, steps, changing=changing)
             self._running[id_] = asyncio.create_task(work), steps
 

@@ -23,8 +23,8 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror
-from agent.volumes.copies import About, copy_target_ids
-from agent.volumes.replication.comparison.schedule import Comparisons
+from agent.volumes.copies import VolumeMetadata, copy_target_ids
+from agent.volumes.replication.comparison.schedule import ComparisonScheduler
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.snapshots import next_copy_metadata
 from agent.volumes.replication.state import NEVER, ReplicationState, is_leaving
@@ -32,7 +32,7 @@ from agent.volumes.store import VolumeStore
 
 if TYPE_CHECKING:  # most hosts send no copies
     from agent.volumes.replication.capture import Quiesce
-    from agent.volumes.replication.rounds import Round
+    from agent.volumes.replication.rounds import RoundResult
     from agent.volumes.replication.sets import VolumeInSet
     from agent.volumes.replication.transfer import CopyTarget
 
@@ -57,12 +57,12 @@ class RoundSender:
     connect: ConnectToPeer
     host_name: Callable[[], str]
     answers: Callable[[dispatcher.NodePeer], Awaitable[bool]]  # probes a peer's host
-    comparisons: Comparisons
+    comparisons: ComparisonScheduler
     changed: Pulse  # beats when a round has ended, or the managers have changed a volume
 
     async def run_round(self, volumes: Sequence[tuple[types.Volume, ReplicationState]]) -> None:
         """Runs one round of replication for a volume or a copy set, and records the result for each volume."""
-        from agent.volumes.replication.sets import SetRound
+        from agent.volumes.replication.sets import CopySetRound
 
         began, set_round = self.clock.monotonic(), secrets.token_hex(8) if len(volumes) > 1 else ""
         for _, progress in volumes:
@@ -73,7 +73,7 @@ class RoundSender:
         members = {
             each.spec.name: self._part_of_round(each, progress, set_round, receivers) for each, progress in volumes
         }
-        made = SetRound(set_round, members, self._freezer_for, self.clock, MAX_HOLD_BACK)
+        made = CopySetRound(set_round, members, self._freezer_for, self.clock, MAX_HOLD_BACK)
         await made.run()
         for volume, progress in volumes:
             name, before = volume.spec.name, progress.problem
@@ -99,7 +99,7 @@ class RoundSender:
                 await self._recheck_mismatches(volume, progress, members[volume.spec.name].targets, result)
 
     async def _recheck_mismatches(
-        self, volume: types.Volume, progress: ReplicationState, targets: Mapping[str, CopyTarget], made: Round
+        self, volume: types.Volume, progress: ReplicationState, targets: Mapping[str, CopyTarget], made: RoundResult
     ) -> None:
         """Lets the volume's checksum comparisons recheck their mismatches against the copies that the round `made` has
         updated.
@@ -170,10 +170,10 @@ class RoundSender:
         targets: Mapping[str, CopyTarget],
         set_round: str,
         freeze: Quiesce,
-    ) -> Round:
+    ) -> RoundResult:
         """Copies one volume to its `targets`, and returns the result. A volume that is leaving is locked against
         containers meanwhile."""
-        from agent.volumes.blocks.patches import Baseline
+        from agent.volumes.blocks.patches import PatchBaseline
         from agent.volumes.replication.rounds import copy_round
 
         name, primary, commands = volume.spec.name, volume.home, volume.spec.copies
@@ -196,7 +196,7 @@ class RoundSender:
                 return await copy_round(start, source, targets, nullcontext, self.clock, is_unused=True)
         start = await self._next_copy_metadata(volume)
         start.set_round = set_round
-        baseline = progress.baselines.get(primary.generation) or Baseline()
+        baseline = progress.baselines.get(primary.generation) or PatchBaseline()
         progress.baselines = {} if commands.before else {primary.generation: baseline}
         quiesce = (
             (lambda: self.freezer.between_copy_commands(self.store.users(name), commands))
@@ -215,7 +215,7 @@ class RoundSender:
         )
 
     def _record_result(
-        self, volume: types.Volume, progress: ReplicationState, targets: Collection[str], made: Round
+        self, volume: types.Volume, progress: ReplicationState, targets: Collection[str], made: RoundResult
     ) -> None:
         """Stores the result of the round `made` in the volume's replication state, `progress`."""
         name, primary = volume.spec.name, volume.home
@@ -238,7 +238,7 @@ class RoundSender:
         if is_leaving(volume) and not (problem or progress.problem):
             progress.settled.CopyFrom(primary.leaving_since)
 
-    async def _next_copy_metadata(self, volume: types.Volume) -> About:
+    async def _next_copy_metadata(self, volume: types.Volume) -> VolumeMetadata:
         """The metadata for the copies of the next round. Raises OSError."""
         label = await next_copy_metadata(self.store, volume.spec.name, self.freezer)
         label.generation = volume.home.generation

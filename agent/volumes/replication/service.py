@@ -22,7 +22,7 @@ from swarm.v1.copies_pb2 import (
 from swarm.v1.copies_pb2_grpc import NodeCopiesServicer
 
 from agent.volumes.copies import CopyStore, copy_target_ids
-from agent.volumes.replication.comparison.receiver import ComparedCopies
+from agent.volumes.replication.comparison.receiver import ChecksumResponder
 
 
 @dataclass(eq=False)
@@ -37,7 +37,7 @@ class NodeCopiesService(NodeCopiesServicer):
     volumes: Callable[[], Iterable[types.Volume]]
     arrived: Callable[[], None] = lambda: None
     prepare: Callable[[types.Volume, CopyTransfer.Start], Awaitable[None]] | None = None
-    compared: ComparedCopies | None = None
+    compared: ChecksumResponder | None = None
 
     async def Receive(self, requests: AsyncIterator[CopyTransfer], context: Any) -> AsyncIterator[CopyTransfer]:
         from agent.volumes.replication.transfer import receive
@@ -80,7 +80,7 @@ class NodeCopiesService(NodeCopiesServicer):
             if request.send_again or not request.record.HasField("position"):  # mere progress waits for the next report
                 self.arrived()
 
-    def _authorize_comparison(self, request: ChecksumRequest | UpdateComparisonRequest) -> ComparedCopies:
+    def _authorize_comparison(self, request: ChecksumRequest | UpdateComparisonRequest) -> ChecksumResponder:
         start = CopyTransfer.Start(volume=request.volume, generation=request.generation)
         check_sender(self.volumes(), start, current_peer().name, self.node_id)
         if self.compared is None:

@@ -24,10 +24,10 @@ from swarm.v1.copies_pb2 import CompleteCopiesRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
 from agent.volumes.replication.capture import SYNC_TIMEOUT, Quiesce
-from agent.volumes.replication.rounds import Round
+from agent.volumes.replication.rounds import RoundResult
 from agent.volumes.replication.transfer import CopyTarget
 
-Result = Round | SwarmError | OSError
+Result = RoundResult | SwarmError | OSError
 
 
 @dataclass(frozen=True)
@@ -35,12 +35,12 @@ class VolumeInSet:
     """One of the volumes that are copied at one instant. `copy` replicates it, and takes the freeze that all of them
     share."""
 
-    copy: Callable[[Quiesce], Awaitable[Round]]
+    copy: Callable[[Quiesce], Awaitable[RoundResult]]
     targets: Mapping[str, CopyTarget]  # by node id
 
 
 @dataclass(eq=False)
-class SetRound:
+class CopySetRound:
     """One round of replication for the volumes of a copy set. `members` is keyed by volume name.
 
     Each transfer carries `id`, which is empty if there is only one volume. `freeze` freezes the containers of the given
@@ -144,7 +144,7 @@ class SetRound:
         arrived = {
             name: made
             for name in names
-            if isinstance(made := self.results[name], Round) and node_id not in made.problems
+            if isinstance(made := self.results[name], RoundResult) and node_id not in made.problems
         }
         if not arrived:
             return
@@ -152,7 +152,7 @@ class SetRound:
         if failed := set(names) - set(arrived):
             self.culprits |= failed
             result = self.results[min(failed)]
-            cause = result.problems[node_id] if isinstance(result, Round) else result
+            cause = result.problems[node_id] if isinstance(result, RoundResult) else result
             # A node that does not know a new volume yet refuses it. That is retried at once, and is no problem.
             kind = PermissionDenied if isinstance(cause, PermissionDenied) else Unavailable
             problem = kind(f"it is copied together with the volume {min(failed)}, which failed: {cause}")

@@ -18,7 +18,7 @@ from agent.volumes.store import VolumeStore
 type _Key = tuple[str, int]  # a volume's name, and when it was last used
 
 
-class ReplacedSizes:
+class ReplacedVolumeSizes:
     """Caches the sizes of the volumes that no task uses any more, because they were replaced or are kept only for a
     rollback."""
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from swarm.basics.clock import Clock
 
 from agent.runtime.interface import ContainerPhase
-from agent.volumes.copies import About
+from agent.volumes.copies import VolumeMetadata
 from agent.volumes.replication.freezing import Freezer, Frozen
 from agent.volumes.store import VolumeStore
 
@@ -45,7 +45,7 @@ async def snapshots(
         yield paths
 
 
-async def next_copy_metadata(store: VolumeStore, name: str, freezer: Freezer) -> About:
+async def next_copy_metadata(store: VolumeStore, name: str, freezer: Freezer) -> VolumeMetadata:
     """Returns the metadata, with the version, for a copy or backup that begins now. Raises OSError, SwarmError.
 
     The version advances if a container may write to the volume. Containers that died with the host are ignored."""

@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 from agent.volumes.copies import copy_target_ids
 
 if TYPE_CHECKING:  # most hosts send no copies
-    from agent.volumes.blocks.patches import Baseline
+    from agent.volumes.blocks.patches import PatchBaseline
 
 RETRY_DELAY = 10.0  # seconds after a failed round
 # After a failed round, the next one waits this many times as long as the containers were frozen.
@@ -46,7 +46,7 @@ class ReplicationState:
     too_early: bool = False  # a node refused a round for the first time, because it did not know its copy yet
     froze: float = 0.0  # seconds
     cycles: Sequence[float] = ()  # seconds of the last rounds, each with its rest; 0 for a cheap one
-    baselines: dict[int, Baseline] = field(default_factory=dict)  # that of the current generation
+    baselines: dict[int, PatchBaseline] = field(default_factory=dict)  # that of the current generation
     moved: int = 0  # bytes that this round has sent to the next primary node
     sent_ahead_to: str = ""  # see `HeldVolume`
     size: int = 0  # bytes of a volume that moves

@@ -33,7 +33,7 @@ from swarm.v1.copies_pb2 import ComparisonRecord, CopyTransfer, FilePatch
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
 from agent.volumes import file_lists
-from agent.volumes.blocks.patches import Patches
+from agent.volumes.blocks.patches import BlockPatches
 from agent.volumes.copies import CopyStore
 from agent.volumes.inventory import is_empty
 from agent.volumes.replication import rsync
@@ -68,14 +68,14 @@ class CopyTarget:
 
 
 @dataclass
-class Steps:
+class PassState:
     """The inputs and results of one rsync pass, and the events that synchronize it with the freeze of the containers.
 
     The events `ready` and `read` are also set if the pass fails."""
 
     listing: IO[bytes]  # the versions of the files; the caller writes them before `go`
     partial: bool = False  # the source has only what changed since the pass with the same `moment`
-    patches: Patches | None = None  # only in a partial pass
+    patches: BlockPatches | None = None  # only in a partial pass
     base: str = ""  # rsync skips the files `patched` if the other node has completed the round with this `moment`
     patched: Sequence[bytes] = ()
     left_out: Sequence[bytes] = ()  # a result
@@ -88,7 +88,7 @@ class Steps:
 
 
 async def send(
-    target: CopyTarget, start: CopyTransfer.Start, source: Path, steps: Steps, *, changing: bool = False
+    target: CopyTarget, start: CopyTransfer.Start, source: Path, steps: PassState, *, changing: bool = False
 ) -> int:
     """Sends the differences between `source` and the copy of another node. Returns how many bytes that took.
 
@@ -203,7 +203,7 @@ def _error_of_peer(error: grpc.aio.AioRpcError, peer: str) -> SwarmError:
 
 
 async def _run_sending_rsync(
-    call: _WatchedCall, start: CopyTransfer.Start, source: Path, target: CopyTarget, steps: Steps, *, changing: bool
+    call: _WatchedCall, start: CopyTransfer.Start, source: Path, target: CopyTarget, steps: PassState, *, changing: bool
 ) -> int:
     async with rsync.sender(source, partial=steps.partial, left_out=steps.left_out) as end:
         responses = asyncio.create_task(_forward_responses(call, end, target.name))
@@ -250,7 +250,7 @@ def _accepted_exit_codes(start: CopyTransfer.Start) -> tuple[int, ...]:
 
 
 async def _forward_to_peer(
-    end: rsync.RsyncProcess, call: _WatchedCall, steps: Steps, pace: Callable[[int], Awaitable[None]] | None
+    end: rsync.RsyncProcess, call: _WatchedCall, steps: PassState, pace: Callable[[int], Awaitable[None]] | None
 ) -> int | None:
     """Sends the file list, the patches and then rsync's output. Returns the bytes sent, or None if the call is
     closed."""

@@ -14,10 +14,10 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.dashboards_pb2 import Dashboard, DashboardRequest
 
 from orchestrator.core.queries.lookup import find_node, find_service, name_of_task
-from orchestrator.core.queries.scraping import scraping_of
+from orchestrator.core.queries.scraping import scrape_settings_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.sight import Sight, visible_snapshot
+from orchestrator.core.teams.visibility import VisibilityFilter, visible_snapshot
 from orchestrator.monitoring.panels import definitions, model
 
 MAX_FAILURES = 5
@@ -32,7 +32,7 @@ class Scope:
 
     type: str
     panels: model.Dashboard
-    sight: Sight
+    visibility: VisibilityFilter
     seen: Snapshot
     name: str = ""
     services: Sequence[str] = ()  # of a stack or a service
@@ -50,7 +50,7 @@ class Scope:
 
     def includes(self, type_: str, name: str) -> bool:
         """Whether an alert about this subject belongs on the dashboard."""
-        if not self.sight.sees(type_, name):
+        if not self.visibility.sees(type_, name):
             return False
         if self.type == "swarm":
             return True
@@ -66,20 +66,24 @@ def scope_of(snapshot: Snapshot, caller: Peer, request: DashboardRequest, since:
     type_ = request.type or "swarm"
     if type_ not in definitions.BY_TYPE:
         raise InvalidArgument(f"there is no dashboard {type_!r}; choose one of {', '.join(definitions.BY_TYPE)}")
-    panels, seen, sight = definitions.BY_TYPE[type_], visible_snapshot(snapshot, caller), Sight(snapshot, caller)
+    panels, seen, visibility = (
+        definitions.BY_TYPE[type_],
+        visible_snapshot(snapshot, caller),
+        VisibilityFilter(snapshot, caller),
+    )
     if is_team_member(caller):
         panels = panels.for_members()
     if type_ == "swarm":
         failures = _failures(seen, list(seen.tasks), since)
         pattern, stacks = _own_services(snapshot, caller), _stacks(seen.services)
-        return Scope("swarm", panels, sight, seen, service_pattern=pattern, failures=failures, stacks=stacks)
+        return Scope("swarm", panels, visibility, seen, service_pattern=pattern, failures=failures, stacks=stacks)
     if type_ == "node":
         if is_team_member(caller):
             raise PermissionDenied("members of teams have no dashboards of nodes; ask an administrator")
         node = find_node(seen, request.name)
         failures = _failures(seen, [task for task in seen.tasks if task.node_id == node.id], since)
         name = node_name(node)
-        return Scope("node", panels, sight, seen, name, node_pattern=model.one_of([name]), failures=failures)
+        return Scope("node", panels, visibility, seen, name, node_pattern=model.one_of([name]), failures=failures)
     if type_ == "stack":
         name, services = request.name, list(_of_stack(seen, request.name))
         if not services:
@@ -91,13 +95,13 @@ def scope_of(snapshot: Snapshot, caller: Peer, request: DashboardRequest, since:
     failures = _failures(seen, [task for each in services for task in seen.tasks.of_service(each.id)], since)
     stacks, ports = (_stacks(services), _ports(services[0])) if type_ == "service" else ([], ())
     return Scope(
-        type_, panels, sight, seen, name, names, model.one_of(names), failures=failures, stacks=stacks, ports=ports
+        type_, panels, visibility, seen, name, names, model.one_of(names), failures=failures, stacks=stacks, ports=ports
     )
 
 
 def _ports(service: types.Service) -> Sequence[int]:
     with suppress(InvalidArgument):  # a finding says so
-        if scraping := scraping_of(service):
+        if scraping := scrape_settings_of(service):
             return scraping.ports
     return ()
 

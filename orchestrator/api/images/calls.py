@@ -18,9 +18,9 @@ from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import run_scan
-from orchestrator.core.teams.builds import allowed_build_nodes, rights_of
-from orchestrator.core.teams.sight import visible_snapshot
-from orchestrator.core.teams.sources import check_published
+from orchestrator.core.teams.builds import allowed_build_nodes, image_rights_of_caller
+from orchestrator.core.teams.sources import check_published_image_names
+from orchestrator.core.teams.visibility import visible_snapshot
 
 _IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
 _INPUTS = re.compile(r"([0-9a-f]{64})?")
@@ -33,8 +33,8 @@ class ImageCalls(Calls):
         self, request: messages.PublishImageRequest, context: Context
     ) -> messages.PublishImageResponse:
         snapshot = self.store.snapshot()
-        names = publishing.checked_names(snapshot, request.names)
-        check_published(snapshot, current_peer(), names)
+        names = publishing.publishable_names(snapshot, request.names)
+        check_published_image_names(snapshot, current_peer(), names)
         if not 0 < len(request.sources) <= publishing.MAX_VARIANTS:
             raise InvalidArgument(f"sources: name 1 to {publishing.MAX_VARIANTS} images, one for each platform")
         if not _INPUTS.fullmatch(request.build_inputs):
@@ -44,14 +44,14 @@ class ImageCalls(Calls):
             if not _IMAGE_ID.fullmatch(source.image_id):
                 raise InvalidArgument(f"image_id: {source.image_id[:80]!r} is not `sha256:` and 64 hexadecimal digits")
             node, caller = find_node(snapshot, source.node), current_peer()
-            rights = rights_of(snapshot, caller)
+            rights = image_rights_of_caller(snapshot, caller)
             variant = await on_nodes.variant_on(node, source.image_id, self.agent_channel, rights)
             variant.image_id = source.image_id  # the caller decides what the names mean, and never a node
             variants.append(variant)
-        offered = publishing.image_of(variants)
+        offered = publishing.image_from_variants(variants)
         offered.bases.extend(publishing.base_digests(self.store.snapshot(), request.bases))
-        warnings = publishing.hiding_warnings(self._seen(), names)
-        warnings += publishing.unpinned_warnings(self._seen(), names)
+        warnings = publishing.hidden_docker_hub_image_warnings(self._seen(), names)
+        warnings += publishing.unpinned_service_warnings(self._seen(), names)
         written = await self._write(
             types_pb2.Image,
             request.request_id,

@@ -50,7 +50,7 @@ async def newest_named(
     """Asks the managers' hosts for an image to which a user gave this name. Users there are administrators; on workers they
     are not, so workers are never asked. With `pulled`, an image that got the name from its registry comes last.
     A team's private one never counts, because publishing would open it to all teams."""
-    managers = [node for node in snapshot.nodes.managers() if catalog.can_send(node)]
+    managers = [node for node in snapshot.nodes.managers() if catalog.can_send_images(node)]
     responses, silent = await call_agents(managers, lambda node: _inspect(node, name, channel, SEARCH_TIMEOUT, rights))
     found = [
         Named(_variant(node, response), response.named_ago if response.HasField("named_ago") else math.inf, silent)

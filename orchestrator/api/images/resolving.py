@@ -46,7 +46,11 @@ async def find_own(
     found = await _by_name(snapshot, name, channel, now) if name else None
     if not digest or (found is not None and found.digest == digest):
         return found
-    image = catalog.in_repository(snapshot, reference, digest) if for_team else catalog.by_digest(snapshot, digest)
+    image = (
+        catalog.by_digest_in_repository(snapshot, reference, digest)
+        if for_team
+        else catalog.by_digest(snapshot, digest)
+    )
     return None if image is None else OwnImage(image, digest)
 
 
@@ -64,8 +68,8 @@ async def _by_name(snapshot: Snapshot, name: str, channel: AgentChannel, now: fl
             return OwnImage(image, image.id, warnings=warnings)
     if variant is None:
         return None
-    warnings += publishing.hiding_warnings(snapshot, [name])
-    return OwnImage(publishing.image_of([variant]), variant.image_id, [name], warnings)
+    warnings += publishing.hidden_docker_hub_image_warnings(snapshot, [name])
+    return OwnImage(publishing.image_from_variants([variant]), variant.image_id, [name], warnings)
 
 
 @dataclass(frozen=True)
@@ -88,7 +92,7 @@ class HostImages:
         )
         if variant is None:
             return None
-        self.found.append(own := OwnImage(publishing.image_of([variant]), variant.image_id, publish_as=()))
+        self.found.append(own := OwnImage(publishing.image_from_variants([variant]), variant.image_id, publish_as=()))
         return own.resolved
 
     async def able_to_run(self, reference: str, *, refused: bool) -> list[str]:

@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import Node
 from orchestrator.api.forwarding.channels import agent_address
 from orchestrator.api.nodes.agents import AgentChannel, map_limited
 from orchestrator.core.images import catalog
-from orchestrator.core.images.tracker import Advice, Key, Tracker, period_for
+from orchestrator.core.images.tracker import ImageKey, SourceAdvice, Tracker, request_period_for
 from orchestrator.core.images.tracker_rights import (
     digest_and_its_indexes,
     has_same_architecture,
@@ -35,7 +35,7 @@ from orchestrator.core.images.tracker_rights import (
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.failover_images import services_needing
+from orchestrator.core.volumes.failover_images import services_needing_images
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +69,7 @@ class TrackerService(ImageTrackerServicer):
     def __post_init__(self) -> None:
         self._tracker = Tracker(self._can_send)
         self._permits: dict[str, float] = {}  # node id → until when
-        self._searches: dict[Key, _Search] = {}
+        self._searches: dict[ImageKey, _Search] = {}
         self._waiting: dict[str, _Queue] = {}  # by digest
 
     async def run(self) -> None:
@@ -104,8 +104,8 @@ class TrackerService(ImageTrackerServicer):
 
     def _respond(self, node_id: str, request: messages.LocateImageRequest) -> messages.ImageAdvice:
         snapshot, node, digest, now = self.snapshot(), self._member(node_id), request.digest, self.clock.monotonic()
-        response = messages.ImageAdvice(period=period_for(len(snapshot.nodes)))
-        own, key = catalog.by_digest(snapshot, digest) is not None, Key(digest, node.description.architecture)
+        response = messages.ImageAdvice(period=request_period_for(len(snapshot.nodes)))
+        own, key = catalog.by_digest(snapshot, digest) is not None, ImageKey(digest, node.description.architecture)
         if not self._may_have(node, digest):
             if not own:
                 raise PermissionDenied(f"node {node_name(node)} has no task with the image {digest}")
@@ -118,24 +118,26 @@ class TrackerService(ImageTrackerServicer):
             self._add_catalog(response.own, node, key)
         advice = self._tracker.advise(key, node_id, request, now, period=response.period, own=own)
         if advice.needs_holders and self._searching(key, node, response.period, any_architecture=own):
-            advice = Advice()
+            advice = SourceAdvice()
         response.pull, response.exhausted = advice.pull, advice.exhausted
         if (peer := snapshot.nodes.get(advice.peer_id)) is not None:
             address = agent_address(peer, from_behind_nat=node.behind_nat)
             response.peer.MergeFrom(messages.ImagePeer(node_id=peer.id, name=node_name(peer), address=address))
         return response
 
-    def _add_catalog(self, own: messages.OwnImage, node: Node, key: Key) -> None:
+    def _add_catalog(self, own: messages.OwnImage, node: Node, key: ImageKey) -> None:
         """Fills in `own`, and tells the tracker the holders that the catalog knows."""
         snapshot = self.snapshot()
         own.index = catalog.index_document(snapshot, key.digest)
         own.SetInParent()
         if (variant := variant_for(snapshot, node, key.digest)) is not None:
             own.size_bytes = variant.size_bytes
-            holders = [each.id for each in catalog.holders_of(snapshot, variant.image_id)]
+            holders = [each.id for each in catalog.nodes_that_can_send(snapshot, variant.image_id)]
             self._tracker.add_holders(key, holders, self.clock.monotonic())
             confirmed = (snapshot.nodes.get(each.node_id) for each in variant.holders if each.confirmed)
-            own.unreachable_holders.extend(node_name(each) for each in confirmed if each and not catalog.can_send(each))
+            own.unreachable_holders.extend(
+                node_name(each) for each in confirmed if each and not catalog.can_send_images(each)
+            )
 
     async def _wait(self, node_id: str, request: messages.LocateImageRequest, timeout: float) -> messages.ImageAdvice:
         queue, news = self._waiting.setdefault(request.digest, {}), asyncio.Future[messages.ImageAdvice]()
@@ -163,7 +165,7 @@ class TrackerService(ImageTrackerServicer):
             for news in misses:
                 queue[news] = queue.pop(news)
 
-    def _searching(self, key: Key, node: Node, period: float, *, any_architecture: bool) -> bool:
+    def _searching(self, key: ImageKey, node: Node, period: float, *, any_architecture: bool) -> bool:
         """Asks the agents for the image, unless that was done lately. Returns whether the search still runs."""
         search, now = self._searches.get(key), self.clock.monotonic()
         if search is None or (search.task.done() and search.repeat_at <= now):
@@ -172,14 +174,14 @@ class TrackerService(ImageTrackerServicer):
             nodes = [
                 each
                 for each in snapshot.nodes
-                if catalog.can_send(each) and (any_architecture or has_same_architecture(each, node))
+                if catalog.can_send_images(each) and (any_architecture or has_same_architecture(each, node))
             ]
             task = asyncio.create_task(self._search(key, variant.image_id if variant else key.digest, nodes))
             task.add_done_callback(lambda _: self._wake())
             search = self._searches[key] = _Search(task, now + SEARCH_PAUSE * period)
         return not search.task.done()
 
-    async def _search(self, key: Key, digest: str, nodes: list[Node]) -> None:
+    async def _search(self, key: ImageKey, digest: str, nodes: list[Node]) -> None:
         found: list[str] = []
 
         async def ask(node: Node) -> None:
@@ -201,7 +203,7 @@ class TrackerService(ImageTrackerServicer):
         digest = parse_image_reference(request.reference).digest
         image = catalog.by_digest(snapshot, digest) if digest else catalog.by_name(snapshot, request.reference)
         if digest and request.for_team:
-            image = catalog.in_repository(snapshot, request.reference, digest)
+            image = catalog.by_digest_in_repository(snapshot, request.reference, digest)
         if image is None:
             return messages.ResolveImageNameResponse()
         if not self._may_have(node, digest or image.id):
@@ -237,11 +239,11 @@ class TrackerService(ImageTrackerServicer):
     def _failover_services(self, node: Node, digest: str) -> Iterator[str]:
         """The ids of the services for whose failover the node needs the image."""
         snapshot = self.snapshot()
-        return services_needing(snapshot, node, digest_and_its_indexes(snapshot, digest))
+        return services_needing_images(snapshot, node, digest_and_its_indexes(snapshot, digest))
 
     def _can_send(self, node_id: str) -> bool:
         node = self.snapshot().nodes.get(node_id)
-        return node is not None and catalog.can_send(node)
+        return node is not None and catalog.can_send_images(node)
 
 
 async def agent_has_image(agent_channel: AgentChannel, node: Node, digest: str) -> bool:

@@ -39,7 +39,7 @@ class TrustCalls(Calls):
         self, request: trust_pb2.VerifyImageRequest, context: Context
     ) -> trust_pb2.VerifyImageResponse:
         snapshot, use = await self._read(), ImageUse(request.image, parse_image_reference(request.image).digest)
-        rule = trust.rule_of(snapshot, use.image)
+        rule = trust.trust_rule_for(snapshot, use.image)
         if rule is None:
             raise NotFound(f'no trust rule covers the image "{use.image}"; add one with `swarmctl trust add`')
         if await find_own(snapshot, use.image, use.digest, self.agent_channel, self.clock.wall()):
@@ -55,7 +55,7 @@ class TrustCalls(Calls):
 
         The look-ups of the `silent` references have just timed out. The client would not wait for a second timeout."""
         warnings = []
-        for use, rule, known in trust.violations(self.store.snapshot(), uses):
+        for use, rule, known in trust.find_trust_violations(self.store.snapshot(), uses):
             found = known
             if use.image in silent or f"{use.image}@{use.digest}" in silent:
                 found = Verification(result=Verification.RESULT_UNREACHABLE, detail="no answer")
@@ -95,16 +95,22 @@ class TrustCalls(Calls):
             del due[id_]
         for id_, use in violations.items():
             if due.get(id_, 0.0) <= self.clock.monotonic() and (
-                rule := trust.rule_of(self.store.snapshot(), use.image)
+                rule := trust.trust_rule_for(self.store.snapshot(), use.image)
             ):
                 await self._remember(use, found := await self._verify(use, rule))
                 due[id_] = self.clock.monotonic() + (RECHECK if found.digest else RETRY)
 
     def _survey(self, snapshot: Snapshot) -> tuple[dict[str, ImageUse], list[Change]]:
         """The images to verify, and the removals of unused results."""
-        uses = [use for use in trust.needed_images(snapshot) if use.is_verifiable] if trust.has_rules(snapshot) else []
-        needed, oldest = {trust.id_of(snapshot, use) for use in uses}, self.clock.wall() - KEEP_UNUSED
-        return {trust.id_of(snapshot, use): use for use, _, _ in trust.violations(snapshot, uses)}, [
+        uses = (
+            [use for use in trust.running_and_rollback_images(snapshot) if use.is_verifiable]
+            if trust.has_rules(snapshot)
+            else []
+        )
+        needed, oldest = {trust.verification_id(snapshot, use) for use in uses}, self.clock.wall() - KEEP_UNUSED
+        return {
+            trust.verification_id(snapshot, use): use for use, _, _ in trust.find_trust_violations(snapshot, uses)
+        }, [
             Remove(kinds.VERIFIED_IMAGE, each.id)
             for each in snapshot.table(kinds.VERIFIED_IMAGE)
             if each.id not in needed and (not trust.has_rules(snapshot) or seconds_of(each.meta.updated_at) < oldest)
@@ -130,11 +136,11 @@ class TrustCalls(Calls):
 
     async def _remember(self, use: ImageUse, found: Verification) -> None:
         def decide(snapshot: Snapshot) -> list[Change]:
-            id_ = trust.id_of(snapshot, use)
+            id_ = trust.verification_id(snapshot, use)
             stored = snapshot.table(kinds.VERIFIED_IMAGE).get(id_)
             if stored is None:
                 return [Create(VerifiedImage(id=id_, verification=found))]
-            if stored.verification == found or not (found.digest or any(trust.violations(snapshot, [use]))):
+            if stored.verification == found or not (found.digest or any(trust.find_trust_violations(snapshot, [use]))):
                 return []  # a failure to ask does not undo what another call has verified meanwhile
             return [Update(VerifiedImage(id=id_, meta=stored.meta, verification=found))]
 

@@ -10,13 +10,13 @@ from swarm.v1 import types_pb2
 
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.identity.named_proxies import note_removal
+from orchestrator.core.identity.named_proxies import remove_from_named_proxies
 from orchestrator.core.identity.revocation import revoke
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.refusals import why_node_cannot_be_removed
-from orchestrator.core.volumes.removed_nodes import remember_data
+from orchestrator.core.volumes.removed_nodes import record_data_of_removed_node
 
 
 def update_node(
@@ -69,8 +69,8 @@ def remove_node(
         )
     cluster = copy_of(require_cluster(snapshot))
     revoke(cluster, node.id, now)
-    note_removal(cluster, snapshot, node.id)
-    return [Remove(kinds.NODE, node.id), Update(cluster), *remember_data(snapshot, node, now)]
+    remove_from_named_proxies(cluster, snapshot, node.id)
+    return [Remove(kinds.NODE, node.id), Update(cluster), *record_data_of_removed_node(snapshot, node, now)]
 
 
 def check_can_lead(snapshot: Snapshot, node: types_pb2.Node, status: ConsensusStatus) -> None:

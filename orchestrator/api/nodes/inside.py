@@ -39,8 +39,8 @@ from orchestrator.core.store.events import task_attributes
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import run_scan
-from orchestrator.core.teams.admission import check_opening
-from orchestrator.core.teams.sight import visible_snapshot
+from orchestrator.core.teams.admission import check_may_enter_task
+from orchestrator.core.teams.visibility import visible_snapshot
 
 log = logging.getLogger(__name__)
 
@@ -88,7 +88,7 @@ class InsideService(InsideServicer):
         opening = first.opening
         task = await self._task(opening.reference, any_state=opening.resume or opening.attach.start)
         if is_team_member(current_peer()):
-            check_opening(self.store.snapshot(), current_peer().deploys, task, opening)
+            check_may_enter_task(self.store.snapshot(), current_peer().deploys, task, opening)
             # A node finds a session by its id alone, whichever task the opening names.
             opening.session_id = sha256(f"{task.id} {opening.session_id}".encode()).hexdigest()[:32]
         node = self.store.snapshot().nodes.get(task.node_id)

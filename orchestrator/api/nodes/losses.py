@@ -12,7 +12,7 @@ from orchestrator.core.images.catalog import images_only_on
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.failover import successor_copy
+from orchestrator.core.volumes.failover import copy_for_failover
 from orchestrator.core.volumes.members import quorum_using, why_quorum_needs_volume
 from orchestrator.core.volumes.node_data import NodeData, data_of_node, describe_data
 
@@ -49,7 +49,7 @@ def _outlook(snapshot: Snapshot, data: NodeData) -> str:
     name, services, volume = data.name, some_of(data.services), volume_named(snapshot, data.name)
     if data.is_directory:
         return f'service "{services}" waits for its directory {name.partition(":")[2]}; {_WAYS}'
-    if volume.spec.copies.HasField("failover") and (copy := successor_copy(snapshot, volume)):
+    if volume.spec.copies.HasField("failover") and (copy := copy_for_failover(snapshot, volume)):
         at = show_time(seconds_of(copy.held.contents_at), "")
         return f'volume "{name}" continues with its contents of {at}, on node "{node_name(copy.node)}"'
     if data.is_anonymous or data.cause == STAY_CAUSE_GLOBAL:

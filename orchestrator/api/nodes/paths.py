@@ -11,7 +11,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.agents import call_agents
-from orchestrator.core.queries.addresses import lost_address
+from orchestrator.core.queries.addresses import find_lost_address_problem
 from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.network.paths import PROXY, PUBLISHED, Path
@@ -47,7 +47,7 @@ async def closed_paths(
 def _paths(snapshot: Snapshot, chosen: Collection[str], partners: Mapping[str, Sequence[str]]) -> Iterator[Path]:
     nodes = snapshot.nodes
     ready = (node for node in nodes if node.status.state == types.NODE_STATE_READY)
-    managers = [node for node in ready if node.manager.address and not lost_address(node)]
+    managers = [node for node in ready if node.manager.address and not find_lost_address_problem(node)]
     serving = (service for service in snapshot.services if snapshot.tasks.count_serving(service.id))
     ingress = [port for one in serving for port in one.published_ports if port.mode != types.PUBLISH_MODE_HOST]
     cluster = snapshot.cluster or types.Cluster()

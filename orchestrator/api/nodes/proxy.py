@@ -29,7 +29,7 @@ from orchestrator.core.images import catalog
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.builds import admitted_request, allowed_build_nodes
+from orchestrator.core.teams.builds import allowed_build_nodes, check_and_limit_request
 from orchestrator.core.teams.sources import limit_build_request
 
 log = logging.getLogger(__name__)
@@ -92,7 +92,9 @@ class NodeCalls(grpc.GenericRpcHandler):
             if caller.followed_stack and called == _IMAGES + "Solve":
                 first = limit_build_request(self._snapshot(), caller, first)
             if is_team_member(caller):
-                first = admitted_request(self._snapshot(), caller.deploys, node, called.removeprefix(_IMAGES), first)
+                first = check_and_limit_request(
+                    self._snapshot(), caller.deploys, node, called.removeprefix(_IMAGES), first
+                )
             log.info("%s: %s on node %s", current_peer().name, target, node_name(node))
             channel = self._patient_channel if is_patient(context) else self._agent_channel
             method: Any = channel(node).stream_stream(target)

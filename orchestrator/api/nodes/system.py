@@ -38,19 +38,19 @@ from orchestrator.api.nodes.diagnosis import (
 from orchestrator.api.nodes.parts import AnswerBatch, NodeQuestion
 from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
-from orchestrator.core.queries.addresses import lost_address
+from orchestrator.core.queries.addresses import find_lost_address_problem
 from orchestrator.core.queries.advice import reported_advice
 from orchestrator.core.queries.lookup import find_node
-from orchestrator.core.queries.standby import may_serve_original
-from orchestrator.core.queries.tunnels import has_ipv6_tunnel, has_keys, tunnel_address
+from orchestrator.core.queries.standby import may_belong_to_original_swarm
+from orchestrator.core.queries.tunnels import has_ipv6_tunnel, has_wireguard_keys, tunnel_address
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.cluster.addresses import advice_for_changed_address, advice_for_lost_address
 from orchestrator.features.findings.cluster.fitness import unfit_finding
 from orchestrator.features.findings.cluster.managers import advice_for_unreachable_node, has_expired
-from orchestrator.features.findings.cluster.silence import address_to_examine, advice_for_silence
+from orchestrator.features.findings.cluster.silence import address_to_probe, advice_from_probe_result
 from orchestrator.features.findings.network.encryption import cannot_encrypt_finding
-from orchestrator.features.findings.network.paths import MESH_PORTS, path_findings
+from orchestrator.features.findings.network.paths import MESH_PORTS, blocked_path_findings
 
 if TYPE_CHECKING:
     from swarm.v1.system_pb2_grpc import NodeSystemAsyncStub
@@ -150,7 +150,7 @@ class SystemService(SystemServicer):
         chosen = {node.id for node in nodes}
         unfit = (node.id for node in snapshot.nodes if has_only_lost_tunnels(node))
         ready = sorted((*snapshot.nodes.ids_in(types_pb2.NODE_STATE_READY), *unfit))
-        ready = [id_ for id_ in ready if not lost_address(snapshot.nodes[id_])]
+        ready = [id_ for id_ in ready if not find_lost_address_problem(snapshot.nodes[id_])]
         peers = partners(ready, chosen)  # ids are random, so each group has nodes of all racks
         of_network: list[Finding] = []
 
@@ -186,7 +186,7 @@ class SystemService(SystemServicer):
         if has_left(node):
             advice = swarmctl("node rm {}", node.id)
         elif answered.missing and (silence := await self._why_silent(node)):
-            advice = advice_for_silence(silence)
+            advice = advice_from_probe_result(silence)
         elif has_expired(node, asked):
             advice = advice_for_unreachable_node(node, asked)
         elif remedy := advice_for_lost_address(self._store.snapshot(), node):
@@ -205,7 +205,7 @@ class SystemService(SystemServicer):
         return findings
 
     async def _why_silent(self, node: types_pb2.Node) -> SilenceCause:
-        address = "" if may_serve_original(self._store.snapshot(), node) else address_to_examine(node)
+        address = "" if may_belong_to_original_swarm(self._store.snapshot(), node) else address_to_probe(node)
         return await self._examine_silence(address) if address else SilenceCause()
 
     async def _connect(
@@ -214,7 +214,7 @@ class SystemService(SystemServicer):
         def connect(node: types_pb2.Node, request: system.ConnectionsRequest) -> Awaitable[system.ConnectionsResponse]:
             return self._agents.while_up(node, self._agent(node).TryConnections(request, timeout=PROBES_TIMEOUT))
 
-        findings = list(path_findings(snapshot, await closed_paths(snapshot, chosen, peers, connect)))
+        findings = list(blocked_path_findings(snapshot, await closed_paths(snapshot, chosen, peers, connect)))
         for finding in findings:
             finding.type = "connections"
         return findings
@@ -242,12 +242,12 @@ class SystemService(SystemServicer):
         if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
             return []
         nodes = snapshot.nodes
-        addresses = {id_: address_in(TUNNELS, nodes[id_].number) for id_ in peers if has_keys(nodes[id_])}
+        addresses = {id_: address_in(TUNNELS, nodes[id_].number) for id_ in peers if has_wireguard_keys(nodes[id_])}
         mtu = (snapshot.cluster.mesh.path_mtu or SMALLEST_PATH_MTU) - WIREGUARD_OVERHEAD
         received = await self._exchange(snapshot, peers, addresses, snapshot.cluster.spec.data_path_port, mesh_mtu=mtu)
         findings = [
             *filter(None, (cannot_encrypt_finding(snapshot, nodes[id_]) for id_ in chosen)),
-            *path_findings(snapshot, closed_mesh_paths(received)),
+            *blocked_path_findings(snapshot, closed_mesh_paths(received)),
         ]
         for finding in findings:
             finding.type = "encryption"
@@ -258,7 +258,9 @@ class SystemService(SystemServicer):
         if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
             return []
         port = port_of(sending_generation(snapshot.cluster.mesh.step) + 1)
-        nodes = {id_: node for id_ in peers if has_keys(node := snapshot.nodes[id_]) and not has_ipv6_tunnel(node)}
+        nodes = {
+            id_: node for id_ in peers if has_wireguard_keys(node := snapshot.nodes[id_]) and not has_ipv6_tunnel(node)
+        }
         addresses = {id_: tunnel_address(node) for id_, node in nodes.items()}
         return list(spare_port_findings(await self._exchange(snapshot, peers, addresses, port), nodes, port))
 

@@ -13,7 +13,7 @@ from swarm.v1 import plugins_pb2 as plugins
 from swarm.v1.control_pb2 import VolumeSummary
 
 from orchestrator.core.queries.lookup import find
-from orchestrator.core.queries.plugins import plugins_of, states_on_nodes
+from orchestrator.core.queries.plugins import plugin_states_on_nodes, plugins_of
 from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.validation.capacity import MAX_PLUGINS
 
@@ -30,7 +30,7 @@ def find_plugin(snapshot: Snapshot, reference: str) -> plugins.Plugin:
 
 
 def summary(snapshot: Snapshot, plugin: plugins.Plugin) -> plugins.PluginSummary:
-    made = plugins.PluginSummary(plugin=plugin, nodes=states_on_nodes(snapshot, plugin))
+    made = plugins.PluginSummary(plugin=plugin, nodes=plugin_states_on_nodes(snapshot, plugin))
     made.plugin.spec.settings.update(dict.fromkeys(plugin.spec.settings, HIDDEN_PASSWORD))
     return made
 

@@ -21,8 +21,8 @@ from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Snapshot, copy_of
 from orchestrator.core.store.threads import run_scan
 from orchestrator.core.teams.admission import owning_team
-from orchestrator.core.volumes.usage import services_using
-from orchestrator.features.delivery.releases.history import stack_changes
+from orchestrator.core.volumes.usage import service_names_by_volume
+from orchestrator.features.delivery.releases.history import changes_to_save_stack
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.rollbacks import roll_back
 
@@ -38,13 +38,13 @@ class RestoreCalls(StackCalls):
         if is_team_member(current_peer()):  # the plan may have more volumes than the request
             for each in restore.volumes:
                 owning_team(snapshot, {restore.team}, "volume", each.name)
-                for user in services_using(snapshot).get(each.name, ()):
+                for user in service_names_by_volume(snapshot).get(each.name, ()):
                     owning_team(snapshot, {restore.team}, "service", user)
 
         def begin(newest: Snapshot) -> list[Change]:
             stack = copy_of(stack_named(newest, name))
             stack.restore.CopyFrom(restore)
-            return stack_changes(newest, name, stack, self.ids)
+            return changes_to_save_stack(newest, name, stack, self.ids)
 
         specs = await run_scan(snapshot, partial(self._specs_after, name=name, restore=restore))
         restore.warnings.extend(await self._admit_images(images_added_by_specs(snapshot, specs)))

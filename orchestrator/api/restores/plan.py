@@ -20,13 +20,23 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.backups.sets import volumes_with_backups
-from orchestrator.core.volumes.contents import awaited_node
-from orchestrator.core.volumes.copies import can_receive, can_run, demands_on, rank_copy_nodes
-from orchestrator.core.volumes.homes import command_to_allow_node_for_users, copies_of, is_lost, report_of, users_of
-from orchestrator.core.volumes.members import MemberSlot, member_using, volumes_by_quorum
+from orchestrator.core.volumes.contents import node_yet_to_report_volumes
+from orchestrator.core.volumes.copies import can_receive_volume, can_run_tasks, demands_of_volume_users, rank_copy_nodes
+from orchestrator.core.volumes.members import MemberSlot, cluster_member_using, volumes_by_quorum
+from orchestrator.core.volumes.primary_nodes import (
+    commands_to_allow_node_for_volume,
+    copies_of,
+    is_primary_lost,
+    services_using_volume,
+    volume_report_of,
+)
 from orchestrator.core.volumes.slots import has_single_slot
-from orchestrator.core.volumes.usage import holders_of, services_using
-from orchestrator.features.delivery.releases.contents import capture_stack, drift, stack_of
+from orchestrator.core.volumes.usage import nodes_with_current_files, service_names_by_volume
+from orchestrator.features.delivery.releases.contents import (
+    capture_stack,
+    objects_changed_since_release,
+    stack_of_release,
+)
 from orchestrator.stacks.states import has_served
 
 
@@ -35,7 +45,7 @@ def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackResto
     name, chosen = request.name, {each.name: each.backup for each in request.volumes}
     if not services_of(snapshot, name):
         raise NotFound(f'stack "{name}" has no services; deploy it first')
-    if node := awaited_node(snapshot):
+    if node := node_yet_to_report_volumes(snapshot):
         raise FailedPrecondition(
             f'node "{node_name(node)}" has not reported since the swarm was restored; repeat in a minute'
         )
@@ -58,7 +68,9 @@ def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackResto
             entry.contents_at.CopyFrom(copy.held.contents_at)
     if not is_one_moment(chosen):
         restore.warnings.append(mixed_moments(chosen))
-    if staying := [each.spec.name for each in others if each not in lost and holders_of(snapshot, each.spec.name)]:
+    if staying := [
+        each.spec.name for each in others if each not in lost and nodes_with_current_files(snapshot, each.spec.name)
+    ]:
         restore.warnings.append(f"there is no backup of {some_of(staying)}; that keeps today's files")
     restore.warnings.extend(_split_quorums(snapshot, chosen))
     restore.warnings.extend(_cut_off(snapshot, volumes))
@@ -72,20 +84,22 @@ def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackResto
 def needs_promotion(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether tasks cannot use it as it is, because its node is lost or its contents conflict."""
     if volume.home.node_id:
-        return volume.home.conflict or is_lost(snapshot, volume)
-    holders, name = holders_of(snapshot, volume.spec.name), volume.spec.name
+        return volume.home.conflict or is_primary_lost(snapshot, volume)
+    holders, name = nodes_with_current_files(snapshot, volume.spec.name), volume.spec.name
     is_down = len(holders) == 1 and holders[0].status.state == NODE_STATE_DOWN
-    return is_down and all(has_single_slot(each, name) for each in users_of(snapshot, volume))
+    return is_down and all(has_single_slot(each, name) for each in services_using_volume(snapshot, volume))
 
 
 def differs(snapshot: Snapshot, release: Release) -> bool:
     """Whether the stack has other specs than this release."""
-    return any(drift(stack_of(snapshot, release), capture_stack(snapshot, release.stack)))
+    return any(
+        objects_changed_since_release(stack_of_release(snapshot, release), capture_stack(snapshot, release.stack))
+    )
 
 
 def _used_volumes(snapshot: Snapshot, stack: str) -> list[str]:
     own = {each.spec.name for each in services_of(snapshot, stack)}
-    return sorted(name for name, users in services_using(snapshot).items() if users & own and "{{" not in name)
+    return sorted(name for name, users in service_names_by_volume(snapshot).items() if users & own and "{{" not in name)
 
 
 def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) -> dict[str, Node]:
@@ -95,11 +109,11 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
     different nodes, if they can."""
     chosen: dict[str, Node] = {}
     homeless: dict[tuple[str, MemberSlot | None], list[Volume]] = defaultdict(list)
-    members = {each.spec.name: member_using(snapshot, each) for each in volumes}
+    members = {each.spec.name: cluster_member_using(snapshot, each) for each in volumes}
     for volume in volumes:
         if volume.home.next_node_id:
             raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; wait until it has arrived')
-        holders = holders_of(snapshot, volume.spec.name)
+        holders = nodes_with_current_files(snapshot, volume.spec.name)
         if volume.home.node_id and not needs_promotion(snapshot, volume):
             chosen[volume.spec.name] = holders[0]
         else:
@@ -128,12 +142,14 @@ def _candidates(snapshot: Snapshot, former: str, volumes: Sequence[Volume]) -> l
 
 def _first_fit(snapshot: Snapshot, nodes: Sequence[Node], volumes: Sequence[Volume]) -> Node:
     """The first of the nodes that can take the volumes and run their tasks. Raises FailedPrecondition."""
-    demands = [demand for volume in volumes for demand in demands_on(snapshot, volume)]
-    able, names = list(filter(can_receive, nodes)), some_of([each.spec.name for each in volumes])
-    if fit := next((node for node in able if can_run(node, demands)), None):
+    demands = [demand for volume in volumes for demand in demands_of_volume_users(snapshot, volume)]
+    able, names = list(filter(can_receive_volume, nodes)), some_of([each.spec.name for each in volumes])
+    if fit := next((node for node in able if can_run_tasks(node, demands)), None):
         return fit
     allow = next(
-        filter(None, (command_to_allow_node_for_users(snapshot, each, node) for node in able[:1] for each in volumes)),
+        filter(
+            None, (commands_to_allow_node_for_volume(snapshot, each, node) for node in able[:1] for each in volumes)
+        ),
         "",
     )
     advice = f", or add --keep-release after: {allow}" if allow else ""
@@ -143,7 +159,7 @@ def _first_fit(snapshot: Snapshot, nodes: Sequence[Node], volumes: Sequence[Volu
 def _split_quorums(snapshot: Snapshot, chosen: Mapping[str, Backup]) -> Iterator[str]:
     for quorum, names in volumes_by_quorum(snapshot).items():
         own = {name: backup for name, backup in chosen.items() if name in names}
-        without = [name for name in names - own.keys() if holders_of(snapshot, name)]
+        without = [name for name in names - own.keys() if nodes_with_current_files(snapshot, name)]
         if own and (without or not is_one_moment(own)):
             yield f"the members of the quorum {quorum.name} do not return to one moment, which can break their cluster"
 
@@ -152,11 +168,11 @@ def _cut_off(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[str]:
     """Warns of nodes that are down and may still write to the volumes.
 
     A node without a lease does not stop its tasks by itself."""
-    pairs = ((node, volume) for volume in volumes for node in holders_of(snapshot, volume.spec.name))
+    pairs = ((node, volume) for volume in volumes for node in nodes_with_current_files(snapshot, volume.spec.name))
     down = {
         node_name(node)
         for node, volume in pairs
-        if node.status.state == NODE_STATE_DOWN and not report_of(node, volume).leased
+        if node.status.state == NODE_STATE_DOWN and not volume_report_of(node, volume).leased
     }
     if down:
         yield f"make sure that {some_of(sorted(down))} is off; a node that is only cut off keeps writing"
@@ -184,7 +200,11 @@ def _choose_release(snapshot: Snapshot, stack: str, label: BackupSet, restore: S
 
 def _later_secrets(snapshot: Snapshot, stack: str, label: BackupSet) -> Iterator[str]:
     """Warns of external secrets that are newer than the backups. No release has the earlier content of an external secret."""
-    used = {each.id for service in services_of(snapshot, stack) for _, each in kinds.references(service.spec.task)}
+    used = {
+        each.id
+        for service in services_of(snapshot, stack)
+        for _, each in kinds.references_in_task_spec(service.spec.task)
+    }
     later = [
         secret.spec.name
         for secret in snapshot.table(kinds.SECRET)

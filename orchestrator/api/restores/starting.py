@@ -18,7 +18,7 @@ from orchestrator.api.services.images import ask_registry
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.core.images import catalog
 from orchestrator.core.images.catalog import default_registry
-from orchestrator.core.images.trust import ImageUse, images_added_by_specs, uses_of
+from orchestrator.core.images.trust import ImageUse, images_added_by_specs, images_of_task
 from orchestrator.core.store import Snapshot
 
 type Resolve = Callable[[str, str], Awaitable[ResolveImageResponse]]  # as `Calls.resolve`
@@ -38,8 +38,8 @@ async def start_warnings(
 
 
 def _without_holders(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> Iterator[str]:
-    for use in (use for spec in specs for use in uses_of(spec.task, "")):
-        if use.in_swarm and not catalog.holders_of(snapshot, use.digest):
+    for use in (use for spec in specs for use in images_of_task(spec.task, "")):
+        if use.in_swarm and not catalog.nodes_that_can_send(snapshot, use.digest):
             yield f"tasks may not start, because no ready node keeps the image {use.image}; bring its holder back"
 
 

@@ -16,13 +16,13 @@ from swarm.v1.types_pb2 import Rewind, Service, Volume
 from orchestrator.api.restores.plan import differs, needs_promotion
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.controllers.modes.stopped import restore_stop_expires_at, with_stopped
-from orchestrator.core.objects.backups import record_rewind
+from orchestrator.core.objects.backups import record_restore_from_backup
 from orchestrator.core.queries.restores import is_awaited_by_restore, services_stopped_by_restore
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
-from orchestrator.core.volumes.homes import copies_of
-from orchestrator.core.volumes.usage import services_using
+from orchestrator.core.volumes.primary_nodes import copies_of
+from orchestrator.core.volumes.usage import service_names_by_volume
 from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.rollbacks import roll_back
@@ -101,7 +101,9 @@ def replaced(snapshot: Snapshot, stack: Stack, name: str, kept_as: str, now: flo
     changed = copy_of(stack)
     entry = next(each for each in changed.restore.volumes if each.name == name)
     entry.is_replaced, entry.kept_as = True, kept_as
-    return [[Update(changed), *record_rewind(snapshot, name, Rewind(to=entry.contents_at, at=timestamp(now)))]]
+    return [
+        [Update(changed), *record_restore_from_backup(snapshot, name, Rewind(to=entry.contents_at, at=timestamp(now)))]
+    ]
 
 
 def begin_starting(stack: Stack) -> Commits:
@@ -166,7 +168,7 @@ def _left(stack: Stack) -> list[StackRestore.Volume]:
 
 def affected(snapshot: Snapshot, stack: Stack) -> list[Service]:
     """The services that the restore stops."""
-    using = services_using(snapshot)
+    using = service_names_by_volume(snapshot)
     names = {each.spec.name for each in services_of(snapshot, stack.spec.name)}
     names.update(*(using.get(each.name, ()) for each in stack.restore.volumes))
     return [each for each in snapshot.services if each.spec.name in names and not each.removing]

@@ -10,7 +10,7 @@ from orchestrator.core.queries.lookup import find_service
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Snapshot
-from orchestrator.core.teams.sight import visible_routed_services
+from orchestrator.core.teams.visibility import visible_routed_services
 
 
 class AccessLogStream(LogStream):

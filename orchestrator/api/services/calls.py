@@ -38,7 +38,7 @@ from orchestrator.api.services.one_offs import create_one_off
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.controllers.stall_reason import SLOW
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.images.catalog import can_publish_names, similar_name
@@ -51,16 +51,20 @@ from orchestrator.core.services import changes as services
 from orchestrator.core.services.canaries import with_canary_spec
 from orchestrator.core.services.closed_paths import describe_closed_paths
 from orchestrator.core.services.declarations.labels import check_boolean_labels
-from orchestrator.core.services.edits import forget_undone_failure, note_failure
-from orchestrator.core.services.gate import Admitted
+from orchestrator.core.services.edits import forget_failed_edit_if_rolled_back, record_failed_command
+from orchestrator.core.services.gate import AdmittedChanges
 from orchestrator.core.services.replica_checks import check_replica_volumes, snapshot_with_specs
-from orchestrator.core.services.routes import check_routes, check_secrets, take_routes_from_stack
-from orchestrator.core.services.update_defaults import effective_update, has_safe_defaults
+from orchestrator.core.services.routes import check_route_secrets, check_routes, take_routes_from_stack
+from orchestrator.core.services.update_defaults import effective_update_config, has_safe_defaults
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.threads import run_scan
-from orchestrator.core.teams.builds import rights_of
-from orchestrator.core.teams.sight import visible_service_ids, visible_snapshot
-from orchestrator.core.volumes.emptying import mounts_left_by_change, replacements, replacements_losing_files
+from orchestrator.core.teams.builds import image_rights_of_caller
+from orchestrator.core.teams.visibility import visible_service_ids, visible_snapshot
+from orchestrator.core.volumes.emptying import (
+    find_volume_replacements,
+    mounts_dropped_by_change,
+    replacements_losing_files,
+)
 from orchestrator.features.findings.routes.proxies import missing_proxy_findings
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
@@ -141,9 +145,11 @@ class ServiceCalls(TrustCalls):
         def show(snapshot: Snapshot) -> control_pb2.GetServiceResponse:
             service = find_service(snapshot, request.reference)
             notices = port_conflicts.notices(snapshot, service)
-            summary = summarize(TaskCounts(snapshot), service)
+            summary = summarize(TaskCounter(snapshot), service)
             if has_safe_defaults(snapshot, service.spec):
-                summary.safe_order = effective_update(snapshot, service).order or types_pb2.UPDATE_ORDER_STOP_FIRST
+                summary.safe_order = (
+                    effective_update_config(snapshot, service).order or types_pb2.UPDATE_ORDER_STOP_FIRST
+                )
             summary.ignores_start_first = requests.ignores_start_first(snapshot, service)
             response = control_pb2.GetServiceResponse(summary=summary, notices=notices)
             if request.with_related:
@@ -204,15 +210,16 @@ class ServiceCalls(TrustCalls):
         self,
         request: control_pb2.UpdateServiceRequest,
         service: types_pb2.Service,
-        change: Callable[[Snapshot], Admitted],
+        change: Callable[[Snapshot], AdmittedChanges],
     ) -> list[str]:
         """Warns of the paths that would get an empty volume in the place of files, or raises FailedPrecondition."""
         snapshot, spec = self.store.snapshot(), request.spec
         if request.rollback and service.spec.task.container.mounts:
             with suppress(SwarmError):  # the rollback itself reports it
                 spec = snapshot.with_changes(change(snapshot).changes).services[service.id].spec
-        found = replacements(
-            snapshot, mounts_left_by_change(snapshot, [service.spec], [spec] if spec.name == service.spec.name else [])
+        found = find_volume_replacements(
+            snapshot,
+            mounts_dropped_by_change(snapshot, [service.spec], [spec] if spec.name == service.spec.name else []),
         )
         found = replacements_losing_files(snapshot, found, await self._volumes.empty(snapshot, found))
         if found and request.keeps_data and not request.dry_run:
@@ -223,7 +230,7 @@ class ServiceCalls(TrustCalls):
         self, request: control_pb2.UpdateServiceRequest, user: str
     ) -> control_pb2.UpdateServiceResponse:
         def decide(snapshot: Snapshot) -> list[Change]:
-            return note_failure(
+            return record_failed_command(
                 find_service(snapshot, request.reference), request.failed_version, user, self.clock.wall()
             )
 
@@ -234,7 +241,9 @@ class ServiceCalls(TrustCalls):
 
     async def _forget_undone_failure(self, reference: str, user: str) -> None:
         def decide(snapshot: Snapshot) -> list[Change]:
-            return forget_undone_failure(snapshot, find_service(snapshot, reference), user, self.clock.wall())
+            return forget_failed_edit_if_rolled_back(
+                snapshot, find_service(snapshot, reference), user, self.clock.wall()
+            )
 
         with suppress(SwarmError), acting_for(Actor()):  # the caller needs the result of the rollback
             if decide(self.store.snapshot()):
@@ -322,7 +331,7 @@ class ServiceCalls(TrustCalls):
         await off_loop_if_large(spec, partial(check_service_spec, spec))
 
     async def _write_spec(
-        self, request: SpecRequest, service_id: str, change: Callable[[Snapshot], Admitted], warnings: list[str]
+        self, request: SpecRequest, service_id: str, change: Callable[[Snapshot], AdmittedChanges], warnings: list[str]
     ) -> types_pb2.Service | None:
         """Commits the change of a spec like `_write`, with the request's login, and returns the service.
 
@@ -352,7 +361,7 @@ class ServiceCalls(TrustCalls):
         snapshot, spec = _released(self.store.snapshot(), request), request.spec
         check_routes(snapshot, spec, before)
         if any(route_secrets(spec.routes)):
-            await asyncio.to_thread(check_secrets, snapshot, spec, before)
+            await asyncio.to_thread(check_route_secrets, snapshot, spec, before)
         return await self._proxy_warnings(snapshot) if spec.routes else []
 
     async def _proxy_warnings(self, snapshot: Snapshot) -> list[str]:
@@ -389,7 +398,7 @@ class ServiceCalls(TrustCalls):
             own=self._own_resolver(found, for_team=snapshot.teams.owner_of(request.spec.name) is not None),
             similar=self._similar,
             services=self._seen().services,
-            hosts=HostImages(snapshot, self.agent_channel, found, rights_of(snapshot, current_peer())),
+            hosts=HostImages(snapshot, self.agent_channel, found, image_rights_of_caller(snapshot, current_peer())),
             asks_registry=not request.no_resolve_image,
             needs_registry=isinstance(request, control_pb2.UpdateServiceRequest) and request.needs_registry,
         )

@@ -5,9 +5,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ExplainServiceResponse, NodeVerdict, WaitingTask
 
 from orchestrator.api.progress import summarize
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.queries.lookup import find_service, name_of_task
-from orchestrator.core.scheduler.verdicts import verdicts
+from orchestrator.core.scheduler.verdicts import placement_verdicts
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import node_name
@@ -21,13 +21,13 @@ def explain_service(snapshot: Snapshot, reference: str, now: float) -> ExplainSe
 
     Raises NotFound, InvalidArgument (ambiguous)."""
     service = find_service(snapshot, reference)
-    response = ExplainServiceResponse(summary=summarize(TaskCounts(snapshot), service))
+    response = ExplainServiceResponse(summary=summarize(TaskCounter(snapshot), service))
     revision = snapshot.revisions.get(service.revision_id)
     if revision is None:
         return response
     response.spread.extend(revision.spec.task.placement.spread)
     is_global = mode_name(service.spec).startswith("global")
-    for found in verdicts(snapshot, service, revision, now):
+    for found in placement_verdicts(snapshot, service, revision, now):
         response.nodes.append(
             NodeVerdict(
                 node_name=node_name(found.node),

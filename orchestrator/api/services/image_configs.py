@@ -11,7 +11,7 @@ from orchestrator.api.images.on_nodes import MAX_ASKED, SEARCH_TIMEOUT
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
 from orchestrator.core.images import catalog
 from orchestrator.core.store import Snapshot
-from orchestrator.core.teams.builds import rights_of
+from orchestrator.core.teams.builds import image_rights_of_caller
 
 REGISTRY_TIMEOUT = 12.0  # seconds; Docker Hub takes about 13 round trips
 
@@ -61,7 +61,7 @@ async def _from_nodes(
             reference, likely = variant.image_id, [*(holder.node_id for holder in variant.holders), *likely]
     ready = snapshot.nodes.ids_in(types.NODE_STATE_READY)
     asked = [id_ for id_ in dict.fromkeys([*likely, *ready]) if id_ in snapshot.nodes][:MAX_ASKED]
-    rights = None if container.image_in_swarm else rights_of(snapshot, current_peer())
+    rights = None if container.image_in_swarm else image_rights_of_caller(snapshot, current_peer())
     request = InspectImageRequest(reference=reference, rights=rights)
     responses, _ = await call_agents(
         (snapshot.nodes[id_] for id_ in asked),

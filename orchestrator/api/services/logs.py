@@ -51,7 +51,7 @@ from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import run_scan
-from orchestrator.core.teams.sight import Sight, visible_snapshot
+from orchestrator.core.teams.visibility import VisibilityFilter, visible_snapshot
 
 QUEUE_BATCHES = 4
 BATCH_LINES = 1_000  # of those that the sessions brought
@@ -181,13 +181,13 @@ class LogStream:
         )
         found = {node.id: each.task_names for node, each in responses if not isinstance(each, SwarmError)}
         readers, size, stored = [], self.limits.tasks_per_call, self.store.snapshot().tasks
-        sight = Sight(snapshot, self.caller)
+        visibility = VisibilityFilter(snapshot, self.caller)
         for node_id, names in found.items():
             # The tasks of a removed service may still be in the store, but have no other reader.
             new = [
                 (id_, name)
                 for id_, name in names.items()
-                if id_ not in self._begun and (reference or id_ not in stored) and sight.sees("task", name)
+                if id_ not in self._begun and (reference or id_ not in stored) and visibility.sees("task", name)
             ]
             readers += [self._reader(node_id, dict(batch)) for batch in batched(new, size, strict=False)]
         silent = sorted(node_name(nodes[id_]) for id_ in nodes.keys() - found.keys())

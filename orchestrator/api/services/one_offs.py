@@ -15,15 +15,15 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import CreateOneOffRequest
 
 from orchestrator.core.queries.lookup import find_service
-from orchestrator.core.queries.node_filters import demand_of
+from orchestrator.core.queries.node_filters import requirements_of_spec
 from orchestrator.core.services.changes import check_updatable, create_service
 from orchestrator.core.store import Change, Create, Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.primary_nodes import volumes_with_primary
 from orchestrator.core.volumes.slots import find_slot_node
 from orchestrator.core.volumes.waits import why_waits_for_removed_node
-from orchestrator.features.findings.storage.waits import advise
+from orchestrator.features.findings.storage.waits import advice_for_data_wait
 
 
 def create_one_off(snapshot: Snapshot, request: CreateOneOffRequest, *, ids: IdSource) -> list[Change]:
@@ -66,7 +66,9 @@ def _node_with_data(snapshot: Snapshot, service: types.Service) -> types.Node | 
         return None
     first = types.Task(service_id=service.id, service_name=name, slot=1)
     if (removed := why_waits_for_removed_node(snapshot, first, spec)) and (remedy := removed.remedy):
-        raise FailedPrecondition(f'service "{name}": {remedy.problem}; {advise(snapshot, first, spec, remedy)}')
+        raise FailedPrecondition(
+            f'service "{name}": {remedy.problem}; {advice_for_data_wait(snapshot, first, spec, remedy)}'
+        )
     of_nodes = [task for task in snapshot.tasks.of_service(service.id) if not task.slot and has_run(task)]
     primary = find_slot_node(snapshot, max(of_nodes, key=is_live, default=first), spec)
     if primary is None:
@@ -74,7 +76,7 @@ def _node_with_data(snapshot: Snapshot, service: types.Service) -> types.Node | 
     node = snapshot.nodes[primary.node_id]
     is_up, is_allowed = (
         node.status.state == types.NODE_STATE_READY,
-        all(each.allows(node) for each in demand_of(spec).constraints),
+        all(each.allows(node) for each in requirements_of_spec(spec).constraints),
     )
     if is_up and is_allowed and node.spec.availability not in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
         return node

@@ -14,7 +14,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.modes.stopped import restore_stop_expires_at, with_stopped
-from orchestrator.core.controllers.preview import preview
+from orchestrator.core.controllers.preview import preview_service_change
 from orchestrator.core.controllers.rebalancing import Move, MovePlan, plan_moves
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.queries.pods import sidecars_of
@@ -23,22 +23,22 @@ from orchestrator.core.services import changes as services
 from orchestrator.core.services.canaries import turn_update_into_canary, with_canary_spec
 from orchestrator.core.services.changes import check_updatable, scale_sidecars, update_service
 from orchestrator.core.services.closed_paths import drop_orphaned_closed_routes
-from orchestrator.core.services.edits import with_edits
-from orchestrator.core.services.gate import Admitted
+from orchestrator.core.services.edits import with_edits_recorded
+from orchestrator.core.services.gate import AdmittedChanges
 from orchestrator.core.services.replica_checks import check_replica_volumes
 from orchestrator.core.services.requested_rollbacks import (
     restore_previous_spec,
     result_if_nothing_failed,
     roll_back_service,
-    undo_own_failure,
+    undo_failed_command,
 )
 from orchestrator.core.services.sole_writers import never_overlaps_tasks
-from orchestrator.core.services.undoing import earlier_revision
-from orchestrator.core.services.verdicts import served_by_revision
+from orchestrator.core.services.undoing import default_rollback_revision
+from orchestrator.core.services.verdicts import success_by_revision
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.anonymous import written_path
-from orchestrator.core.volumes.mount_changes import check_kept_options, mount_warnings
+from orchestrator.core.volumes.anonymous import path_with_inherited_data
+from orchestrator.core.volumes.mount_changes import check_volume_options_kept, mount_change_warnings
 
 MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
 _COMPLETED = (types_pb2.UPDATE_STATE_COMPLETED, types_pb2.UPDATE_STATE_ROLLBACK_COMPLETED)
@@ -57,7 +57,7 @@ def scaled_spec(service: types_pb2.Service, spec: types_pb2.ServiceSpec) -> type
     return scaled
 
 
-def create_service(snapshot: Snapshot, request: control_pb2.CreateServiceRequest, *, ids: IdSource) -> Admitted:
+def create_service(snapshot: Snapshot, request: control_pb2.CreateServiceRequest, *, ids: IdSource) -> AdmittedChanges:
     """The changes for a CreateService request whose image is pinned."""
     created = services.create_service(snapshot, request.spec, ids=ids, take_routes=request.take_routes)
     if may_share_volume(request.spec) and not request.spec.docker_defaults:
@@ -67,7 +67,7 @@ def create_service(snapshot: Snapshot, request: control_pb2.CreateServiceRequest
 
 def change_service(
     snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource, user: str = ""
-) -> Admitted:
+) -> AdmittedChanges:
     """The changes for an UpdateService request. It asks for a rollback, a promotion, a new spec, or only other replicas."""
     service = find(snapshot, kinds.SERVICE, request.reference)
     if request.if_failed and (request.revision or not request.rollback):
@@ -77,7 +77,7 @@ def change_service(
         check_updatable(service, request.version or service.meta.version)
         if request.always_write:
             undone = undone or restore_previous_spec(snapshot, service, now, ids=ids)
-        undone = undone or undo_own_failure(snapshot, service, user, now, ids=ids)
+        undone = undone or undo_failed_command(snapshot, service, user, now, ids=ids)
     changes, warnings = undone or _change(snapshot, service, request, now, ids)
     changes = drop_orphaned_closed_routes(snapshot, changes)
     if not (request.rollback or request.always_write):  # only Docker's API sets the latter
@@ -91,7 +91,9 @@ def change_service(
         if not request.rollback and recorded.update_status.state in _COMPLETED:
             recorded.ClearField("update_status")  # Docker's clients would take it for the outcome of this update
         changes = [Update(recorded) if each == Update(changed) else each for each in changes]
-    return Admitted(with_edits(snapshot, changes, user), [*warnings, *mount_warnings(service.spec, changed.spec)])
+    return AdmittedChanges(
+        with_edits_recorded(snapshot, changes, user), [*warnings, *mount_change_warnings(service.spec, changed.spec)]
+    )
 
 
 def _may_be_undone(old: types_pb2.Service, back: types_pb2.Service) -> bool:
@@ -101,7 +103,7 @@ def _may_be_undone(old: types_pb2.Service, back: types_pb2.Service) -> bool:
 
 def _change(
     snapshot: Snapshot, service: types_pb2.Service, request: control_pb2.UpdateServiceRequest, now: float, ids: IdSource
-) -> Admitted:
+) -> AdmittedChanges:
     if request.rollback:
         toggles = not request.skips_rolled_back
         return roll_back_service(snapshot, service, request.version, now, request.revision, ids=ids, toggles=toggles)
@@ -109,7 +111,7 @@ def _change(
         promoted = with_canary_spec(snapshot, service).spec
         return update_service(snapshot, service, promoted, request.version or service.meta.version, ids=ids)
     if request.version or request.canary_tasks:
-        check_kept_options(service.spec, request.spec)
+        check_volume_options_kept(service.spec, request.spec)
         update = update_service(
             snapshot, service, request.spec, request.version, ids=ids, take_routes=request.take_routes
         )
@@ -131,7 +133,7 @@ def preview_change(
     service_id = find(snapshot, kinds.SERVICE, request.reference).id
     changes, warnings = change_service(snapshot, request, now, ids=ids, user=user)
     after = snapshot.with_changes(changes)
-    found = preview(after, service_id, now)
+    found = preview_service_change(after, service_id, now)
     shown = control_pb2.UpdatePreview(
         replaced=fitting(found.replaced, MAX_PREVIEWED),
         removed=fitting(found.removed, MAX_PREVIEWED),
@@ -147,7 +149,7 @@ def preview_change(
 
 def ignores_start_first(snapshot: Snapshot, service: types_pb2.Service) -> bool:
     """Whether the service's old tasks stop first, even if its spec says otherwise."""
-    return never_overlaps_tasks(snapshot, service) or bool(written_path(snapshot, service))
+    return never_overlaps_tasks(snapshot, service) or bool(path_with_inherited_data(snapshot, service))
 
 
 def set_stopped(service: types_pb2.Service, stopped: bool) -> list[Change]:
@@ -200,7 +202,7 @@ def list_revisions(snapshot: Snapshot, reference: str) -> control_pb2.ListRevisi
         current_id=service.revision_id,
         previous_id=service.previous_revision_id,
         canary_id=service.canary.revision_id,
-        served=served_by_revision(snapshot, service),
-        rollback_id=earlier.id if (earlier := earlier_revision(snapshot, service)) else "",
+        served=success_by_revision(snapshot, service),
+        rollback_id=earlier.id if (earlier := default_rollback_revision(snapshot, service)) else "",
         rolled_back_ids=[each.id for each in revisions if each.number in service.rolled_back_revisions],
     )

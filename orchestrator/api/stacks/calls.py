@@ -40,28 +40,32 @@ from orchestrator.api.progress import shown_progress
 from orchestrator.api.services.calls import ServiceCalls
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.stacks.checks import check_stack
-from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.images.trust import has_rules, images_added_by_specs
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.roles import is_database
 from orchestrator.core.store import Create, Snapshot, kinds
-from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.store.hidden import without_hidden_fields
 from orchestrator.core.store.threads import run_scan
 from orchestrator.core.teams.admission import owning_team
 from orchestrator.core.teams.sources import admit_release, check_stack_name, source_deployed_by
 from orchestrator.core.volumes.backups.sets import volumes_with_backups
-from orchestrator.core.volumes.emptying import mounts_left_by_deployment, replacements, replacements_losing_files
+from orchestrator.core.volumes.emptying import (
+    find_volume_replacements,
+    mounts_dropped_by_deployment,
+    replacements_losing_files,
+)
 from orchestrator.features.delivery.clones.settings import prepare_stack
 from orchestrator.features.delivery.releases import beginning, recipes
-from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.beginning import SubmittedRelease
 from orchestrator.features.delivery.releases.contents import (
     capture_stack,
     current_objects,
-    drift,
     load_stack,
+    objects_changed_since_last_push,
+    objects_changed_since_release,
     service_named,
-    source_drift,
-    stack_of,
+    stack_of_release,
 )
 from orchestrator.features.delivery.releases.history import forget_stack
 from orchestrator.features.delivery.releases.left_data import volumes_replaced_by_rollbacks
@@ -69,9 +73,9 @@ from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.approval import approve
 from orchestrator.features.delivery.requests.deploying import deploy, record_refused_deployment
 from orchestrator.features.delivery.requests.history import describe_requests
-from orchestrator.features.delivery.requests.rollbacks import roll_back, unchanged_result
-from orchestrator.features.findings.storage.room import room_warnings
-from orchestrator.features.findings.storage.volumes import interval_warnings
+from orchestrator.features.delivery.requests.rollbacks import nothing_rolled_back_result, roll_back
+from orchestrator.features.findings.storage.room import disk_space_warnings
+from orchestrator.features.findings.storage.volumes import copy_interval_warnings
 from orchestrator.stacks.checks import line_refusals
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import check_request
@@ -90,7 +94,9 @@ class StackCalls(ServiceCalls):
     async def CheckStack(self, request: control.CheckStackRequest, context: Context) -> control.CheckStackResponse:
         snapshot = await self._read()
         response = await self._check_stack(snapshot, request)
-        found = replacements(snapshot, mounts_left_by_deployment(snapshot, request.services, prune=request.prune))
+        found = find_volume_replacements(
+            snapshot, mounts_dropped_by_deployment(snapshot, request.services, prune=request.prune)
+        )
         response.emptied.extend(
             map(str, replacements_losing_files(snapshot, found, await self._volumes.empty(snapshot, found)))
         )
@@ -120,8 +126,8 @@ class StackCalls(ServiceCalls):
         stack, lost, to_check = await run_scan(snapshot, prepare, about=request)
         checked = await self._check_stack(snapshot, to_check)
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
-        warnings = [*lost, *await self._pin_all(request, stack), *interval_warnings(snapshot, stack.volumes)]
-        warnings += room_warnings(snapshot, stack.volumes)
+        warnings = [*lost, *await self._pin_all(request, stack), *copy_interval_warnings(snapshot, stack.volumes)]
+        warnings += disk_space_warnings(snapshot, stack.volumes)
         if any(spec.routes for spec in stack.services):
             with suppress(InUse):  # by a service that the release changes; `CheckStack` has refused the other cases
                 warnings += await self._proxy_warnings(snapshot)
@@ -136,10 +142,10 @@ class StackCalls(ServiceCalls):
         trigger = (
             stacks.StackRequest.TRIGGER_PUSH if current_peer().followed_stack else stacks.StackRequest.TRIGGER_DEPLOY
         )
-        left = mounts_left_by_deployment(
+        left = mounts_dropped_by_deployment(
             snapshot, stack.services, prune=True
         )  # the larger set, with or without pruning
-        empty = await self._volumes.empty(snapshot, replacements(snapshot, left))
+        empty = await self._volumes.empty(snapshot, find_volume_replacements(snapshot, left))
         decide = partial(deploy, stack=stack, options=options, request=request, trigger=trigger, empty=empty)
         return await self._submit(request.request_id, decide, about=request)
 
@@ -177,13 +183,15 @@ class StackCalls(ServiceCalls):
         )
         if request.dry_run:
             made = await run_scan(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True))
-            return control.ReleaseProgress(release=without_hidden(made.release, listed=True), is_new=made.is_new)
+            return control.ReleaseProgress(release=without_hidden_fields(made.release, listed=True), is_new=made.is_new)
         if has_rules(snapshot) and not self._submitted_by(request.request_id):
             trial = await run_scan(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
             if trial.is_new:
                 warnings = await self._admit_images(images_added_by_specs(snapshot, trial.release.contents.services))
                 decide = partial(decide, options=replace(options, warnings=warnings))
-        return await self._submit(request.request_id, decide, unchanged=partial(unchanged_result, name=request.name))
+        return await self._submit(
+            request.request_id, decide, unchanged=partial(nothing_rolled_back_result, name=request.name)
+        )
 
     async def ApproveStack(self, request: control.ApproveStackRequest, context: Context) -> control.ReleaseProgress:
         await self._read()
@@ -203,11 +211,12 @@ class StackCalls(ServiceCalls):
                 raise NotFound(f"nothing found in stack: {name}")
             response = control.GetStackResponse(
                 releases=[
-                    without_hidden(release, listed=release.number not in request.releases) for release in releases
+                    without_hidden_fields(release, listed=release.number not in request.releases)
+                    for release in releases
                 ],
-                source=source and without_hidden(source),
+                source=source and without_hidden_fields(source),
                 rehearsals=[
-                    without_hidden(each, listed=True) for each in reversed(snapshot.releases.rehearsals_of(name))
+                    without_hidden_fields(each, listed=True) for each in reversed(snapshot.releases.rehearsals_of(name))
                 ],
                 stack=stored,
                 backed_up=volumes_with_backups(snapshot, name),
@@ -216,9 +225,9 @@ class StackCalls(ServiceCalls):
             for check in response.stack.policy.checks:
                 check.ClearField("author")  # `stack diff` compares the policy with that of the files
             if source and all(map(is_finished, releases)):
-                response.source_drift.extend(source_drift(snapshot, source))
+                response.source_drift.extend(objects_changed_since_last_push(snapshot, source))
             if releases and has_served(releases[0]) and all(map(is_finished, releases)):
-                response.drift.extend(drift(stack_of(snapshot, releases[0]), current))
+                response.drift.extend(objects_changed_since_release(stack_of_release(snapshot, releases[0]), current))
             return response
 
         return await self._shown(request, show)
@@ -238,7 +247,7 @@ class StackCalls(ServiceCalls):
                 if release.meta.version != sent.meta.version:
                     if sent.state == stacks.RELEASE_STATE_PENDING:
                         await self._until_routes_served(release)
-                    yield (sent := without_hidden(release, listed=True))
+                    yield (sent := without_hidden_fields(release, listed=True))
                 if is_finished(release):
                     return
                 await watch.next()
@@ -261,7 +270,9 @@ class StackCalls(ServiceCalls):
             stored, resolve = service_named(snapshot, spec.name), request.resolve_image.get(spec.name, "always")
             if is_push and stored and is_database(snapshot, stored):  # unrelated code must not restart it
                 resolve = "changed" if resolve == "always" else resolve
-                recipes.keep_images(stack_named(snapshot, stack.name), request.recipes, spec, stored.spec)
+                recipes.keep_images_with_same_inputs(
+                    stack_named(snapshot, stack.name), request.recipes, spec, stored.spec
+                )
             one = control.UpdateServiceRequest(
                 spec=merged(spec, stored.spec, keep_digest=resolve != "always") if stored else spec,
                 no_resolve_image=resolve == "never",
@@ -291,19 +302,19 @@ class StackCalls(ServiceCalls):
     async def _submit(
         self,
         request_id: str,
-        decide: Callable[..., Submitted],
+        decide: Callable[..., SubmittedRelease],
         *,
         about: Message | None = None,
-        unchanged: Callable[[Snapshot], Submitted] | None = None,
+        unchanged: Callable[[Snapshot], SubmittedRelease] | None = None,
     ) -> control.ReleaseProgress:
         """Decides and commits a request for a release, and returns its progress.
 
         `unchanged` answers again if the request made no release, but a second decision would."""
         idle_id = f"{request_id} unchanged" if request_id and unchanged else ""
 
-        async def attempt() -> Submitted:
+        async def attempt() -> SubmittedRelease:
             if release := self._submitted_by(request_id):
-                return Submitted([], release)
+                return SubmittedRelease([], release)
             if unchanged and self.store.written_by(idle_id) is not None:
                 return unchanged(self.store.snapshot())
             if current_peer().followed_stack:
@@ -330,7 +341,7 @@ class StackCalls(ServiceCalls):
     async def _begun(self, release: stacks.Release) -> control.ReleaseProgress:
         """Takes the first steps at once, which saves the client a call."""
         if release.HasField("rehearsal"):
-            return control.ReleaseProgress(release=without_hidden(release, listed=True), is_new=True)
+            return control.ReleaseProgress(release=without_hidden_fields(release, listed=True), is_new=True)
         await self.releases.advance(release.id)
         release = _find(self.store.snapshot(), release.stack, release.number)
         await self._until_routes_served(release)
@@ -344,12 +355,14 @@ class StackCalls(ServiceCalls):
         def converged(snapshot: Snapshot) -> Iterator[control.ServiceProgress]:
             for entry in release.services:
                 if service := snapshot.services.get(entry.id):
-                    progress = measure(snapshot, service, entry.before, self.clock.wall())
+                    progress = measure_rollout(snapshot, service, entry.before, self.clock.wall())
                     if progress.outcome == control.OUTCOME_CONVERGED:
                         yield shown_progress(snapshot, service, progress)
 
         found = await run_scan(self.store.snapshot(), lambda each: fitting(converged(each), len(release.services)))
-        return control.ReleaseProgress(release=without_hidden(release, listed=True), is_new=is_new, converged=found)
+        return control.ReleaseProgress(
+            release=without_hidden_fields(release, listed=True), is_new=is_new, converged=found
+        )
 
 
 def _find(snapshot: Snapshot, name: str, number: int, *, is_rehearsal: bool = False) -> stacks.Release:
@@ -378,7 +391,7 @@ def _prepared(
 
 def _check_request(snapshot: Snapshot, request: control.DeployStackRequest, stack: Stack) -> None:
     check_text("name", request.name, maximum=MAX_NAME, empty=False)
-    beginning.check_size(snapshot, stack)
+    beginning.check_stack_size(snapshot, stack)
     refuse(line_refusals(request.joined_commands), NOTHING_DEPLOYED)
     if not _COMMIT.fullmatch(request.commit):
         raise InvalidArgument(f"commit: {request.commit[:80]!r} is not the hash of a Git commit")

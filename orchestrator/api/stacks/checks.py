@@ -20,7 +20,7 @@ from orchestrator.core.objects import networks, plain
 from orchestrator.core.services import changes as services
 from orchestrator.core.services.declarations.labels import check_boolean_labels
 from orchestrator.core.services.quotas import check_quotas
-from orchestrator.core.services.routes import check_secrets
+from orchestrator.core.services.routes import check_route_secrets
 from orchestrator.core.store import Change, Create, Remove, Snapshot, copy_of, kinds, merge_changes
 from orchestrator.validation.files import MAX_CONFIG_BYTES
 from orchestrator.validation.networks import check_network_spec
@@ -72,7 +72,7 @@ def check_stack(  # noqa: C901
         try:
             take_labels(service)
             stored = snapshot.services.by_name(service.name) or types_pb2.Service()
-            check_secrets(snapshot, service, stored.spec, skipped=sent)  # only the client has their contents
+            check_route_secrets(snapshot, service, stored.spec, skipped=sent)  # only the client has their contents
         except SwarmError as error:
             response.problems.append(str(error))
         else:

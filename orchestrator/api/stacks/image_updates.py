@@ -31,13 +31,13 @@ from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
-from orchestrator.core.teams.sources import IMAGES_PREFIX, team_of
+from orchestrator.core.teams.sources import IMAGES_PREFIX, team_of_source
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.contents import capture_stack, service_named
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
-from orchestrator.features.delivery.requests.ledger import Ledger
-from orchestrator.features.delivery.requests.states import is_unsubmitted
+from orchestrator.features.delivery.requests.ledger import RequestLedger
+from orchestrator.features.delivery.requests.states import awaits_files
 from orchestrator.stacks.states import is_finished
 from orchestrator.validation.sources import DEFAULT_IMAGE_INTERVAL
 
@@ -83,8 +83,8 @@ class ImageUpdates(StackCalls):
             stored = snapshot.table(kinds.SOURCE).get(source.id)
             if stored is None or stored.spec != source.spec or not _may_follow(snapshot, stored):
                 return None
-            request_of = Ledger(snapshot, source.spec.name).get
-            tags.note_poll(snapshot, changed := copy_of(stored), request_of, polled, self.clock.wall())
+            request_of = RequestLedger(snapshot, source.spec.name).get
+            tags.record_tag_poll(snapshot, changed := copy_of(stored), request_of, polled, self.clock.wall())
             for image in changed.status.images:
                 if image.name in refusals:
                     image.state, image.error = FollowedImage.REFUSED, refusals[image.name][: tags.MAX_ERROR]
@@ -116,7 +116,7 @@ class ImageUpdates(StackCalls):
                 if found.digest != running and len(found.variants) > 1:
                     with suppress(SwarmError):  # the registry may have dropped the old index
                         old = await self.resolve(f"{image}@{running}", auth)
-                        if tags.is_same_on_nodes(snapshot, old.variants, found.variants):
+                        if tags.is_same_for_node_architectures(snapshot, old.variants, found.variants):
                             return running
                 return found.digest or FailedPrecondition("the registry names no digest")
         except TimeoutError:
@@ -127,7 +127,7 @@ class ImageUpdates(StackCalls):
     async def _release_image(self, source: Source, image: FollowedImage, noted: Noted) -> None:
         """Stores the release together with the source that names it. Raises SwarmError."""
         snapshot, name = self.store.snapshot(), source.spec.name
-        team, before = team_of(snapshot, source), capture_stack(snapshot, name)
+        team, before = team_of_source(snapshot, source), capture_stack(snapshot, name)
         stack, warnings = deepcopy(before), list[str]()
         chosen = {service.spec.name for service in tags.services_by_followed_tag(snapshot, source.spec)[image.name]}
         for spec in stack.services:
@@ -146,12 +146,12 @@ class ImageUpdates(StackCalls):
             actor=actor,
         )
 
-        def decide(current: Snapshot, *, now: float, ids: IdSource) -> beginning.Submitted:
+        def decide(current: Snapshot, *, now: float, ids: IdSource) -> beginning.SubmittedRelease:
             changed = noted(current)
             is_same = capture_stack(current, name) == before and not _has_other_request(current, name)
-            if changed is None or not is_same or team_of(current, changed) != team:
+            if changed is None or not is_same or team_of_source(current, changed) != team:
                 raise FailedPrecondition("the stack was changed meanwhile; the next poll tries again")
-            beginning.check_size(current, stack)
+            beginning.check_stack_size(current, stack)
             asked = DeployStackRequest(name=name, rehearse=RehearsalSpec() if source.spec.rehearse else None)
             made = deploying.deploy(
                 current, stack, options, now, request=asked, ids=ids, trigger=StackRequest.TRIGGER_IMAGE
@@ -179,9 +179,9 @@ def _may_follow(snapshot: Snapshot, source: Source) -> bool:
 
 def _has_other_request(snapshot: Snapshot, name: str) -> bool:
     """Whether a push or deployment is on its way, which an image update must not overtake. `status` names the wait."""
-    ledger = Ledger(snapshot, name)
+    ledger = RequestLedger(snapshot, name)
     held = (ledger.get(each.request) for each in open_rehearsals(snapshot, name))
-    return is_unsubmitted(ledger.newest_push) or any(each.trigger != StackRequest.TRIGGER_IMAGE for each in held)
+    return awaits_files(ledger.newest_push) or any(each.trigger != StackRequest.TRIGGER_IMAGE for each in held)
 
 
 def _last_release(snapshot: Snapshot, source: Source) -> Release:

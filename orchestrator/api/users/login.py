@@ -31,7 +31,7 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.signing import sign
 from orchestrator.core.identity.users import credentials, logins
 from orchestrator.core.identity.users.logins import Login
-from orchestrator.core.identity.users.rights import identity_of, with_rights
+from orchestrator.core.identity.users.rights import identity_of, with_current_rights
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
 
 log = logging.getLogger(__name__)
@@ -136,7 +136,7 @@ class LoginService(UserLoginServicer):
         from orchestrator.core.identity.users import id_tokens, oidc
 
         snapshot, claims = self.store.snapshot(), id_tokens.unverified_claims(token)
-        if reason := logins.why_untrusted(snapshot, claims):
+        if reason := logins.why_job_is_untrusted(snapshot, claims):
             log.warning("a CI job cannot log in: %s", reason)
         trust = logins.user_for_job(snapshot, claims).spec.jobs
         issuer = await oidc.Issuer.discover(trust.issuer, trust.ca_pem)
@@ -157,7 +157,7 @@ class LoginService(UserLoginServicer):
         subject = Subject(name, Role.USER, session=f"{login.session.id}.{snapshot.index}")
         validity = min(CERTIFICATE_VALIDITY, seconds_of(login.session.expires_at) - now)
         chain = await sign(cluster, request.csr_pem, subject, now=now, validity=validity)
-        peer = with_rights(snapshot, peer_from_certificate(chain), now)
+        peer = with_current_rights(snapshot, peer_from_certificate(chain), now)
         if login.how:
             record_login(name, peer.role, login.how)
         return users.LogInResponse(

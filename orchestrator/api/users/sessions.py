@@ -26,10 +26,10 @@ from orchestrator.core.identity.users.credentials import (
     TOKEN_VALIDITY,
     new_credential,
 )
-from orchestrator.core.identity.users.rights import identity_of, with_rights
+from orchestrator.core.identity.users.rights import identity_of, with_current_rights
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, kinds
-from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.store.hidden import without_hidden_fields
 
 LINKS = (1.0, 30)  # of one user: average per second, and burst
 
@@ -67,7 +67,7 @@ class UsersService(UsersServicer):
 
     async def GetRights(self, request: users.RightsRequest, context: object) -> users.Rights:
         peer = Peer(request.name, Role.USER, "", session=request.session_id)
-        return rights_of(with_rights(await self._read(), peer, self.clock.wall()))
+        return rights_of(with_current_rights(await self._read(), peer, self.clock.wall()))
 
     async def CheckProvider(self, request: users.CheckProviderRequest, context: object) -> users.CheckProviderResponse:
         spec = find(await self._read(), kinds.PROVIDER, request.reference).spec
@@ -125,7 +125,7 @@ class UsersService(UsersServicer):
         user = find(snapshot, kinds.USER, request.user)
         valid = credentials.valid_credentials(snapshot, self.clock.wall())
         return users.ListCredentialsResponse(
-            credentials=[without_hidden(each) for each in valid if each.user_id == user.id]
+            credentials=[without_hidden_fields(each) for each in valid if each.user_id == user.id]
         )
 
     async def ListAccess(self, request: users.ListAccessRequest, context: object) -> users.ListAccessResponse:

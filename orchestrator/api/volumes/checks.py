@@ -9,15 +9,15 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import (
-    candidates,
     conflict_on,
     contents_on_node,
+    known_contents,
 )
-from orchestrator.core.volumes.homes import users_of
+from orchestrator.core.volumes.primary_nodes import services_using_volume
 from orchestrator.core.volumes.slots import find_slot_node, nodes_last_using_volume
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.core.volumes.writers import volume_names
-from orchestrator.features.findings.storage.remedies import remedy_commands
+from orchestrator.features.findings.storage.remedies import volume_recovery_commands
 
 
 def check_not_global(snapshot: Snapshot, name: str) -> None:
@@ -33,14 +33,16 @@ def check_ready(node: types_pb2.Node) -> None:
 
 def check_dispensable(snapshot: Snapshot, node: types_pb2.Node, name: str) -> None:
     """Raises InUse if a service would start with the node's volume, or waits because the volume has newer writes."""
-    volume, own = volume_named(snapshot, name), contents_on_node(candidates(snapshot, name), node.id, own=True)
+    volume, own = volume_named(snapshot, name), contents_on_node(known_contents(snapshot, name), node.id, own=True)
     if own is None or own.is_empty:
         return
-    for service in users_of(snapshot, volume):
+    for service in services_using_volume(snapshot, volume):
         for primary in filter(None, map(snapshot.nodes.get, sorted(nodes_last_using_volume(snapshot, service, name)))):
             conflict = conflict_on(snapshot, name, primary)
             if conflict is not None and own in conflict.rivals:
-                raise InUse(f'volume "{name}" {conflict}; choose its contents: {remedy_commands(snapshot, volume)}')
+                raise InUse(
+                    f'volume "{name}" {conflict}; choose its contents: {volume_recovery_commands(snapshot, volume)}'
+                )
             if conflict is None and primary.id == node.id and _keeps_slot(snapshot, service, volume, node):
                 raise InUse(
                     f'volume "{name}" on node "{node_name(node)}" has the data of service "{service.spec.name}"; remove '

@@ -10,18 +10,18 @@ from swarm.v1.node_pb2 import FindNodeVolumeRequest, FindNodeVolumeResponse
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import nodes_reporting_volume
-from orchestrator.core.volumes.emptying import Replacement
-from orchestrator.core.volumes.usage import tasks_using
+from orchestrator.core.volumes.emptying import VolumeReplacement
+from orchestrator.core.volumes.usage import tasks_by_node_and_volume
 
 TIMEOUT = 5.0  # seconds for a node's response
 MAX_ASKED = 100  # volumes; further ones count as having files
 
 
-async def empty_volumes(agents: AgentReader, snapshot: Snapshot, replacements: Iterable[Replacement]) -> set[str]:
+async def empty_volumes(agents: AgentReader, snapshot: Snapshot, replacements: Iterable[VolumeReplacement]) -> set[str]:
     """The old and new volumes and subpaths that all their nodes confirm as empty."""
     places = {place for each in replacements for place in (each.old, each.new)}
     names = sorted(places.union(map(volume_of, places)))[:MAX_ASKED]
-    used = tasks_using(snapshot) if names else {}
+    used = tasks_by_node_and_volume(snapshot) if names else {}
 
     async def is_empty(place: str) -> bool:
         name, _, subpath = place.partition("/")

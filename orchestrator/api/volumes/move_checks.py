@@ -12,22 +12,22 @@ from swarm.v1.types_pb2 import Node, Service
 from orchestrator.api.volumes.checks import check_not_global, check_ready
 from orchestrator.api.volumes.promotion import advice_without_primary, is_managed
 from orchestrator.core.queries.advice import node_reference
-from orchestrator.core.queries.node_filters import Refusals, explain_one, full_demand
+from orchestrator.core.queries.node_filters import Refusals, all_node_requirements, explain_unsuitable_node
 from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.queries.volumes import volume_named, volume_pins_tasks
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import conflict_on, contents_reported_by, nodes_reporting_volume
-from orchestrator.core.volumes.directories import directories_on
-from orchestrator.core.volumes.groups import Group, GroupedVolume, is_superseded
-from orchestrator.core.volumes.homes import command_to_allow_node, describe_loss, is_lost
-from orchestrator.core.volumes.room import Need, Rooms, needs_of
-from orchestrator.core.volumes.targets import Targets
-from orchestrator.core.volumes.users import Users
-from orchestrator.features.findings.storage.remedies import remedy_commands
+from orchestrator.core.volumes.directories import pinning_directories_on
+from orchestrator.core.volumes.groups import GroupedVolume, MoveGroup, is_superseded_on_node
+from orchestrator.core.volumes.primary_nodes import command_to_allow_node, describe_loss, is_primary_lost
+from orchestrator.core.volumes.room import FreeResources, SlotRequirements, requirements_of_slots
+from orchestrator.core.volumes.targets import MoveTargets
+from orchestrator.core.volumes.users import VolumeSlotIndex
+from orchestrator.features.findings.storage.remedies import volume_recovery_commands
 
 
-def holder_of(snapshot: Snapshot, users: Users, name: str) -> Node:
+def holder_of(snapshot: Snapshot, users: VolumeSlotIndex, name: str) -> Node:
     """The one node that has the volume of this name. Raises NotFound, FailedPrecondition."""
     volume = volume_named(snapshot, name)
     if not volume_pins_tasks(snapshot, name, (each.spec for each in users.mounts(name))):
@@ -51,7 +51,7 @@ def holder_of(snapshot: Snapshot, users: Users, name: str) -> Node:
 
 def _with_files(snapshot: Snapshot, name: str) -> set[str]:
     """The nodes with current contents. Empty ones count only if there are no others."""
-    nodes = [node for node in nodes_reporting_volume(snapshot, name) if not is_superseded(snapshot, name, node)]
+    nodes = [node for node in nodes_reporting_volume(snapshot, name) if not is_superseded_on_node(snapshot, name, node)]
     filled = [node for node in nodes if not any(each.is_empty for each in contents_reported_by(node, name))]
     return {node.id for node in filled or nodes}
 
@@ -60,9 +60,9 @@ def ready_source(snapshot: Snapshot, name: str, node_id: str, user: Service | No
     """The node from which a volume can move. Raises FailedPrecondition if the node is lost, or has lost the volume."""
     volume = copy_of(snapshot.volumes.on_node(name, node_id) or volume_named(snapshot, name))
     volume.home.node_id = node_id
-    if is_lost(snapshot, volume):
+    if is_primary_lost(snapshot, volume):
         if user is None or is_managed(snapshot, name):
-            remedy = remedy_commands(snapshot, volume)
+            remedy = volume_recovery_commands(snapshot, volume)
         else:
             remedy = advice_without_primary(snapshot, user, name)
         raise FailedPrecondition(f'volume "{name}" {describe_loss(snapshot, volume)}; wait for it, or: {remedy}')
@@ -70,7 +70,9 @@ def ready_source(snapshot: Snapshot, name: str, node_id: str, user: Service | No
     return snapshot.nodes[node_id]
 
 
-def check_move(snapshot: Snapshot, users: Users, group: Group, target: Node, rooms: Rooms) -> None:
+def check_move(
+    snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGroup, target: Node, rooms: FreeResources
+) -> None:
     """Raises FailedPrecondition if the group cannot leave its node, or the target cannot take it.
 
     Otherwise the group takes its room."""
@@ -78,16 +80,16 @@ def check_move(snapshot: Snapshot, users: Users, group: Group, target: Node, roo
         _check_free(snapshot, group.node, member)
     for service in group.services or [Service()]:
         _check_runs(snapshot, service, target)
-    if name := Targets(snapshot, users, group, rooms).conflicting_volume_name(target):
+    if name := MoveTargets(snapshot, users, group, rooms).conflicting_volume_name(target):
         remove = swarmctl("volume rm --node {} {}", node_reference(snapshot, target), name)
         raise FailedPrecondition(
             f'node "{node_name(target)}" has another volume "{name}", which a move never overwrites; '
             f"choose another node, or if you no longer need that volume: {remove}"
         )
-    take_room(rooms, target, needs_of(snapshot, group.users))
+    take_room(rooms, target, requirements_of_slots(snapshot, group.users))
 
 
-def take_room(rooms: Rooms, target: Node, needs: Sequence[Need]) -> None:
+def take_room(rooms: FreeResources, target: Node, needs: Sequence[SlotRequirements]) -> None:
     """Counts tasks that will move to the target. Raises FailedPrecondition if it has no room for them."""
     if why := rooms.why_full(target, needs):
         raise FailedPrecondition(f'node "{node_name(target)}" {why}; choose another node, or make room there')
@@ -102,10 +104,12 @@ def _check_free(snapshot: Snapshot, node: Node, member: GroupedVolume) -> None:
             f'volume "{name}" is missing on {node_name(node)}; `swarmctl status` says how to continue'
         )
     if member.cause and (conflict := conflict_on(snapshot, name, node)):
-        remedy = remedy_commands(snapshot, volume_named(snapshot, name))
+        remedy = volume_recovery_commands(snapshot, volume_named(snapshot, name))
         raise FailedPrecondition(f'volume "{name}" {conflict}; choose its contents: {remedy}')
     services = {user.service.id for user in member.users} if member.cause == control.STAY_CAUSE_LINKED else set()
-    if bound := sorted({str(each) for each in directories_on(snapshot, node.id) if each.service.id in services}):
+    if bound := sorted(
+        {str(each) for each in pinning_directories_on(snapshot, node.id) if each.service.id in services}
+    ):
         raise FailedPrecondition(
             f'volume "{name}" cannot leave {node_name(node)}: its tasks have written to {some_of(bound)}, and directories '
             f"of the host never move; remove that mount, or drain the node and follow `{swarmctl('status')}`"
@@ -121,9 +125,9 @@ def _check_runs(snapshot: Snapshot, service: Service, node: Node) -> None:
             f'constraints keep service "{service.spec.name}" off "{node_name(node)}", and it must move too; '
             f"to allow it: {allow}"
         )
-    refusals, demand = Refusals(), full_demand(snapshot, service.id, service.spec.task)
-    if reason := demand.static_refusal(node, refusals):
-        raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}')
+    refusals, demand = Refusals(), all_node_requirements(snapshot, service.id, service.spec.task)
+    if reason := demand.why_node_is_unsuitable(node, refusals):
+        raise FailedPrecondition(f'node "{node_name(node)}" {explain_unsuitable_node(reason, refusals, demand)}')
     if names := tally_node(snapshot, node).conflicts(service.spec.name, demand.avoid):
         raise FailedPrecondition(
             f'node "{node_name(node)}" runs service "{names[0]}", which must stay apart from "{service.spec.name}"; '

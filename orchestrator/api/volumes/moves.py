@@ -22,31 +22,31 @@ from orchestrator.api.volumes.move_checks import check_move, holder_of, ready_so
 from orchestrator.core.controllers.drains import drained_tasks
 from orchestrator.core.controllers.moves import begin_moves
 from orchestrator.core.controllers.rebalancing import Move
-from orchestrator.core.objects.volumes import check_one_primary
+from orchestrator.core.objects.volumes import check_one_primary_node
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.lookup import find_node, find_service, find_task, name_of_task
-from orchestrator.core.queries.node_filters import Refusals, explain_one, full_demand
-from orchestrator.core.queries.stopping_tasks import describe_deadline, grace_period_of, stopping_tasks_on
+from orchestrator.core.queries.node_filters import Refusals, all_node_requirements, explain_unsuitable_node
+from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, grace_period_of, stopping_tasks_on
 from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_live, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.companions import linked_services
-from orchestrator.core.volumes.departures import departures
-from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.given_volumes import record_volumes_of_former_holders
-from orchestrator.core.volumes.groups import groups_of
-from orchestrator.core.volumes.homes import (
+from orchestrator.core.volumes.companions import services_sharing_volumes
+from orchestrator.core.volumes.departures import drain_outcomes
+from orchestrator.core.volumes.directories import directories_pinning_task
+from orchestrator.core.volumes.given_volumes import record_volumes_of_withdrawn_copies
+from orchestrator.core.volumes.groups import move_groups_of
+from orchestrator.core.volumes.moves import begin_group_move, cancel_group_moves
+from orchestrator.core.volumes.primary_nodes import (
     command_to_allow_node,
     create_or_update,
 )
-from orchestrator.core.volumes.moves import begin_group_move, give_up_moves
-from orchestrator.core.volumes.room import Rooms, needs_of_tasks
+from orchestrator.core.volumes.room import FreeResources, requirements_of_tasks
 from orchestrator.core.volumes.slot_data import tasks_of_slot
-from orchestrator.core.volumes.slots import local_volumes, nodes_last_using_volume
-from orchestrator.core.volumes.users import Users
+from orchestrator.core.volumes.slots import local_volume_names, nodes_last_using_volume
+from orchestrator.core.volumes.users import VolumeSlotIndex
 
 
 def move(
@@ -59,16 +59,18 @@ def move(
     node, spec = find_node(snapshot, request.node), service.spec.task
     if mode_name(service.spec) != "replicated":
         raise InvalidArgument(f'service "{service.spec.name}" is {mode_name(service.spec)}; its tasks cannot move')
-    refusals, demand = Refusals(), full_demand(snapshot, service.id, spec)
-    if reason := demand.static_refusal(node, refusals):
+    refusals, demand = Refusals(), all_node_requirements(snapshot, service.id, spec)
+    if reason := demand.why_node_is_unsuitable(node, refusals):
         allow = command_to_allow_node(service, node)  # empty if a constraint of the team is in the way
         advice = f"; to allow it: {allow}" if allow and refusals.constraints else ""
-        raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}{advice}')
+        raise FailedPrecondition(
+            f'node "{node_name(node)}" {explain_unsuitable_node(reason, refusals, demand)}{advice}'
+        )
     if names := tally_node(snapshot, node).conflicts(service.spec.name, demand.avoid):
         raise FailedPrecondition(
             f'node "{node_name(node)}" runs service "{names[0]}", which must stay apart from this one; move that first'
         )
-    for directory in (each for task in tasks for each in directories_of(snapshot, task)):
+    for directory in (each for task in tasks for each in directories_pinning_task(snapshot, task)):
         if directory.data.node_id != node.id:
             raise FailedPrecondition(
                 f'service "{service.spec.name}" cannot leave its directory {directory.data.name}: '
@@ -80,14 +82,16 @@ def move(
         newest = {task.slot: task for task in sorted(tasks, key=lambda task: (task.slot, task.meta.created_index))}
         moves = [Move(task, node.id) for task in newest.values() if task.node_id != node.id]
         response.tasks.extend(each.task for each in moves)
-        take_room(Rooms(snapshot, Users(snapshot)), node, needs_of_tasks(snapshot, response.tasks))
+        take_room(
+            FreeResources(snapshot, VolumeSlotIndex(snapshot)), node, requirements_of_tasks(snapshot, response.tasks)
+        )
         successors = begin_moves(snapshot, moves, now, ids)
         for each in successors:
             assert isinstance(each.object, types_pb2.Task)
             _check_no_third(snapshot, each.object)
         return [*successors], response
     check_ready(node)
-    users, places = Users(snapshot), defaultdict(list)
+    users, places = VolumeSlotIndex(snapshot), defaultdict(list)
     for name, user in volumes.items():
         places[_source_of(snapshot, users, user, name, slot if user is service else 0).id].append(name)
     changes, moving = _move_groups(snapshot, users, places, node, now, ids=ids, rate=request.rate)
@@ -109,20 +113,20 @@ def move_volume(
     snapshot: Snapshot, request: control_pb2.MoveVolumeRequest, now: float, *, ids: IdSource
 ) -> tuple[list[Change], control_pb2.MoveVolumeResponse]:
     """Moves a volume to a node, with its tasks and their other volumes. Raises NotFound, FailedPrecondition."""
-    users, node = Users(snapshot), find_node(snapshot, request.node)
+    users, node = VolumeSlotIndex(snapshot), find_node(snapshot, request.node)
     source = holder_of(snapshot, users, request.name)
     if node.spec.availability == types_pb2.AVAILABILITY_DRAIN:
         end = swarmctl("node update --availability active {}", node_reference(snapshot, node))
         raise FailedPrecondition(f'node "{node_name(node)}" is drained; to end that: {end}')
     changes, moving = _move_groups(snapshot, users, {source.id: [request.name]}, node, now, ids=ids, rate=request.rate)
-    users_here = (user for group in groups_of(snapshot, users, source, [request.name]) for user in group.users)
+    users_here = (user for group in move_groups_of(snapshot, users, source, [request.name]) for user in group.users)
     services = {user.service.spec.name for user in users_here if user.is_live and moving}
     return changes, control_pb2.MoveVolumeResponse(volumes=moving, services=sorted(services))
 
 
 def _move_groups(
     snapshot: Snapshot,
-    users: Users,
+    users: VolumeSlotIndex,
     places: Mapping[str, Sequence[str]],
     target: types_pb2.Node,
     now: float,
@@ -134,18 +138,18 @@ def _move_groups(
 
     `places`: the names of volumes, by the node that has them. Those that are on the target give up their moves."""
     changes: list[Change] = []
-    moving, rooms = [], Rooms(snapshot, users)
+    moving, rooms = [], FreeResources(snapshot, users)
     for node_id, names in places.items():
-        for group in groups_of(snapshot, users, snapshot.nodes[node_id], names):
+        for group in move_groups_of(snapshot, users, snapshot.nodes[node_id], names):
             if node_id == target.id:
-                changes += give_up_moves(snapshot, group)
+                changes += cancel_group_moves(snapshot, group)
                 continue
             check_move(snapshot, users, group, target, rooms)
             for volume in begin_group_move(snapshot, users, group, target.id, now, ids=ids):
                 volume.home.rate = rate
                 moving.append(volume)
                 changes.append(create_or_update(snapshot, volume))
-    return [*changes, *record_volumes_of_former_holders(snapshot, changes)], moving
+    return [*changes, *record_volumes_of_withdrawn_copies(snapshot, changes)], moving
 
 
 def list_departures(snapshot: Snapshot, name: str, now: float) -> control_pb2.ListDeparturesResponse:
@@ -157,8 +161,10 @@ def list_departures(snapshot: Snapshot, name: str, now: float) -> control_pb2.Li
         response.tasks.add(name=name_of_task(task), service=task.service_name, why_stays=why)
     for task in stopping_tasks_on(snapshot, node.id):
         timeout = duration(timeout_for(grace_period_of(snapshot, task)))
-        response.stopping.add(name=name_of_task(task), limit=describe_deadline(snapshot, task, now), timeout=timeout)
-    for each in departures(snapshot, node):
+        response.stopping.add(
+            name=name_of_task(task), limit=describe_stop_deadline(snapshot, task, now), timeout=timeout
+        )
+    for each in drain_outcomes(snapshot, node):
         response.departures.add(
             name=each.name,
             cause=each.cause,
@@ -188,7 +194,7 @@ def begin(
 def _moving(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, types_pb2.Service]:
     """The volumes of a slot and of linked services, each with a service that uses it. All slots move if `slot` is 0."""
     found = dict.fromkeys(_names(snapshot, service, slot), service)
-    for other in linked_services(snapshot, service):
+    for other in services_sharing_volumes(snapshot, service):
         for name in _names(snapshot, other, 0):
             if name not in found and nodes_last_using_volume(snapshot, other, name):
                 found[name] = other
@@ -198,12 +204,16 @@ def _moving(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[s
 def _names(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> list[str]:
     tasks = list(snapshot.tasks.of_service(service.id))
     slots = [slot] if slot else sorted({task.slot for task in list(filter(is_wanted, tasks)) or tasks}) or [1]
-    sources = sorted(local_volumes(snapshot, service.spec.task, with_fresh=False))
-    written = [each.name for number in slots for each in anonymous.required_by_slot(snapshot, service, number)]
+    sources = sorted(local_volume_names(snapshot, service.spec.task, with_fresh=False))
+    written = [
+        each.name for number in slots for each in anonymous.anonymous_volumes_pinning_slot(snapshot, service, number)
+    ]
     return [*(in_slot(source, service.spec.name, each) for each in slots for source in sources), *written]
 
 
-def _source_of(snapshot: Snapshot, users: Users, service: types_pb2.Service, name: str, slot: int) -> types_pb2.Node:
+def _source_of(
+    snapshot: Snapshot, users: VolumeSlotIndex, service: types_pb2.Service, name: str, slot: int
+) -> types_pb2.Node:
     """The node from which the volume of a service, or of one of its slots, would move. Raises FailedPrecondition."""
     if "{{" in name:
         raise FailedPrecondition(
@@ -214,7 +224,7 @@ def _source_of(snapshot: Snapshot, users: Users, service: types_pb2.Service, nam
         user.node_id for user in users.slots_of_volume(name) if user.service.id == service.id and slot in (0, user.slot)
     )
     if not slot and not volume.home.node_id:
-        check_one_primary(snapshot, name)
+        check_one_primary_node(snapshot, name)
     if not (node_id := volume.home.node_id or next((each for each in own if each in snapshot.nodes), "")):
         raise FailedPrecondition(
             f'no task of service "{service.spec.name}" has used its volume {name} yet; choose its node with '

@@ -31,20 +31,26 @@ from orchestrator.api.volumes.emptiness import empty_volumes
 from orchestrator.core.objects.backups import volume_with_backups
 from orchestrator.core.objects.in_use import check_removable
 from orchestrator.core.queries.lookup import find_node, name_of_task
-from orchestrator.core.queries.standby import may_serve_original
+from orchestrator.core.queries.standby import may_belong_to_original_swarm
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name, reported_volumes
-from orchestrator.core.teams.sight import Sight
-from orchestrator.core.volumes.backups.schedule import repository
-from orchestrator.core.volumes.contents import candidates, contents_on_node
+from orchestrator.core.teams.visibility import VisibilityFilter
+from orchestrator.core.volumes.backups.schedule import backup_repository
+from orchestrator.core.volumes.contents import contents_on_node, known_contents
 from orchestrator.core.volumes.dependents import warn_of_dependents
-from orchestrator.core.volumes.emptying import Replacement
-from orchestrator.core.volumes.homes import copies_of, is_lost, is_missing_on_primary, report_of, users_of
+from orchestrator.core.volumes.emptying import VolumeReplacement
 from orchestrator.core.volumes.leftovers import nodes_with_removable_leftovers
 from orchestrator.core.volumes.patterns import follows_pattern, pattern_for
-from orchestrator.core.volumes.removal import check_idle
+from orchestrator.core.volumes.primary_nodes import (
+    copies_of,
+    is_missing_on_primary,
+    is_primary_lost,
+    services_using_volume,
+    volume_report_of,
+)
+from orchestrator.core.volumes.removal import check_volume_unused
 from orchestrator.core.volumes.stranded import stranded_volumes
-from orchestrator.core.volumes.usage import mounts_volume, services_using, tasks_using
+from orchestrator.core.volumes.usage import mounts_volume, service_names_by_volume, tasks_by_node_and_volume
 
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import NodeVolumesAsyncStub
@@ -73,7 +79,7 @@ class NodeVolumes:
     def _agent(self, node: types_pb2.Node) -> NodeVolumesAsyncStub:
         return NodeVolumesStub(self._agents.channel(node))
 
-    async def empty(self, snapshot: Snapshot, replacements: Iterable[Replacement]) -> set[str]:
+    async def empty(self, snapshot: Snapshot, replacements: Iterable[VolumeReplacement]) -> set[str]:
         return await empty_volumes(self._agents, snapshot, replacements)
 
     async def listed(
@@ -82,9 +88,9 @@ class NodeVolumes:
         summaries, missing = await self._summaries(snapshot, sizes=request.sizes, reported=not request.sizes)
         if request.patterns:
             summaries += _patterns(snapshot, summaries)
-        sight = Sight(snapshot, caller)
+        visibility = VisibilityFilter(snapshot, caller)
         found = matching(
-            (each for each in summaries if sight.sees("volume", each.spec.name)), request.filters, _FILTERS
+            (each for each in summaries if visibility.sees("volume", each.spec.name)), request.filters, _FILTERS
         )
         most = math.inf if request.large_pages else MAX_PAGE
         shown, token = page(found, lambda one: (one.spec.name, one.id), request.page_size, request.page_token, most)
@@ -106,7 +112,7 @@ class NodeVolumes:
             check_removable(snapshot, f'volume "{name}"', lambda user: mounts_volume(user.task, name))
             nodes = snapshot.nodes if is_volume_name(name) else ()  # a stored volume may have a name of one letter
         for node in nodes:
-            check_idle(snapshot, node, name)
+            check_volume_unused(snapshot, node, name)
             if request.node or name in reported_volumes(node):
                 check_dispensable(snapshot, node, name)
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
@@ -143,7 +149,7 @@ class NodeVolumes:
         """Raises InUse if the node's volume is a plugin's, and a service uses it anywhere.
 
         A plugin may delete the data for all nodes."""
-        if node.description.volume_drivers and (services := services_using(snapshot).get(name)):
+        if node.description.volume_drivers and (services := service_names_by_volume(snapshot).get(name)):
             request = node_pb2.ListNodeVolumesRequest()
             listed = await call_agent(node, lambda node: self._agent(node).List(request, timeout=LIST_TIMEOUT))
             if any(each.spec.name == name and plugin_of(each.spec) for each in listed.volumes):
@@ -199,11 +205,11 @@ class NodeVolumes:
         if node.status.state == types_pb2.NODE_STATE_DOWN:
             raise FailedPrecondition(f'node "{node_name(node)}" is down; choose another one with --node')
         if start.restore and not start.staged:
-            check_idle(snapshot, node, start.name, ", or add --restart")
+            check_volume_unused(snapshot, node, start.name, ", or add --restart")
         if start.backup_id:
             source = volume_with_backups(snapshot, start.backup_of or start.name)
-            start.repository.CopyFrom(repository(snapshot, source.spec.backups, source.spec.name))
-            counts = source.home.node_id in ("", node.id) or source.home.conflict or is_lost(snapshot, source)
+            start.repository.CopyFrom(backup_repository(snapshot, source.spec.backups, source.spec.name))
+            counts = source.home.node_id in ("", node.id) or source.home.conflict or is_primary_lost(snapshot, source)
             start.apart = source.spec.name != start.name or not counts
         async with aclosing(
             relayed(self._agent(node).Transfer, first, requests, f'node "{node_name(node)}"')
@@ -218,9 +224,11 @@ class NodeVolumes:
     ) -> control_pb2.ListBackupsResponse:
         """Lists the backups in the volume's repository through a node. `own_id`: this manager's node. Raises SwarmError."""
         volume = volume_with_backups(snapshot, request.volume)
-        is_away = is_lost(snapshot, volume) or may_serve_original(snapshot, snapshot.nodes[volume.home.node_id])
+        is_away = is_primary_lost(snapshot, volume) or may_belong_to_original_swarm(
+            snapshot, snapshot.nodes[volume.home.node_id]
+        )
         node = find_node(snapshot, request.node or (own_id if is_away else volume.home.node_id))
-        place = repository(snapshot, volume.spec.backups, volume.spec.name)
+        place = backup_repository(snapshot, volume.spec.backups, volume.spec.name)
         return await call_agent(node, lambda node: self._agent(node).ListBackups(place, timeout=METADATA_TIMEOUT))
 
     async def _holder(self, snapshot: Snapshot, start: control_pb2.VolumeTransfer.Start) -> types_pb2.Node:
@@ -261,7 +269,7 @@ class NodeVolumes:
         responses, missing = await self._agents.read(
             reads.REPORTED_VOLUMES if reported else reads.VOLUMES, ((node, request) for node in snapshot.nodes), timeout
         )
-        using = tasks_using(snapshot)
+        using = tasks_by_node_and_volume(snapshot)
         for node, response in responses:
             if isinstance(response, SwarmError):
                 missing.append(f'node "{node_name(node)}": {response}')
@@ -280,7 +288,7 @@ class NodeVolumes:
         for node, response in responses:
             if not isinstance(response, SwarmError):
                 _add_unused_copies(snapshot, found, node, response.stored_copies)
-        services, waiting = services_using(snapshot), stranded_volumes(snapshot)
+        services, waiting = service_names_by_volume(snapshot), stranded_volumes(snapshot)
         for name in services.keys() - found.keys():
             if name in waiting or any(
                 node.status.state == types_pb2.NODE_STATE_DOWN for node in snapshot.nodes.with_volume(name)
@@ -306,7 +314,7 @@ def _check_may_read_backups(snapshot: Snapshot, node: types_pb2.Node, start: con
     """Raises InvalidArgument if only its own report would get a worker the secret of the backups."""
     source = volume_with_backups(snapshot, start.backup_of or start.name)
     is_trusted = node.role == types_pb2.NODE_ROLE_MANAGER or node.id in (source.home.node_id, source.backup.node_id)
-    if not is_trusted and (node.id, start.name) not in tasks_using(snapshot, node.id):
+    if not is_trusted and (node.id, start.name) not in tasks_by_node_and_volume(snapshot, node.id):
         raise InvalidArgument(
             f'node "{node_name(node)}" reports volume "{start.name}", but no task uses it there; '
             "to send it the backups' secret, name it with --node"
@@ -320,9 +328,9 @@ def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.Volume
     if volume.home.node_id:
         summary.home.CopyFrom(volume.home)
         summary.backup.CopyFrom(volume.backup)
-        if is_lost(snapshot, volume):
-            summary.empty_warning = warn_of_dependents(snapshot, users_of(snapshot, volume)).strip()
-        summary.froze.CopyFrom(report_of(snapshot.nodes.get(volume.home.node_id), volume).froze)
+        if is_primary_lost(snapshot, volume):
+            summary.empty_warning = warn_of_dependents(snapshot, services_using_volume(snapshot, volume)).strip()
+        summary.froze.CopyFrom(volume_report_of(snapshot.nodes.get(volume.home.node_id), volume).froze)
         for copy in copies_of(snapshot, volume):
             comparison = copy.held.comparison
             summary.copies.add(
@@ -387,7 +395,7 @@ def _add_unused_copies(
         if node.id in copy_holders(volume):
             continue
         summary = _entry(found, copy.name)
-        is_on_primary = any(one.node_id == volume.home.node_id for one in summary.nodes) and not is_lost(
+        is_on_primary = any(one.node_id == volume.home.node_id for one in summary.nodes) and not is_primary_lost(
             snapshot, volume
         )
         is_same = not copy.volume_id or _is_contained(snapshot, volume, node, copy)
@@ -402,7 +410,7 @@ def _add_unused_copies(
 def _is_contained(
     snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node, copy: node_pb2.StoredCopy
 ) -> bool:
-    found = candidates(snapshot, copy.name, also=node.id)
+    found = known_contents(snapshot, copy.name, also=node.id)
     own, reported = contents_on_node(found, volume.home.node_id, own=True), contents_on_node(found, node.id, own=False)
     if own is not None and reported is not None:
         return not volume.home.conflict and compare(own.contents, reported.contents) is Relation.OLDER

@@ -22,27 +22,36 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.scheduler.empty_volumes import node_for_empty_volume
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import candidates, contents_on_node
+from orchestrator.core.volumes.contents import contents_on_node, known_contents
 from orchestrator.core.volumes.copies import sibling_volumes
 from orchestrator.core.volumes.dependents import warn_of_dependents
-from orchestrator.core.volumes.homes import (
-    command_to_allow_node_for_users,
+from orchestrator.core.volumes.primary_nodes import (
+    commands_to_allow_node_for_volume,
     copies_of,
     create_or_update,
-    default_copy,
-    is_lost,
+    default_copy_to_promote,
     is_missing_on_primary,
+    is_primary_lost,
     newest_copy,
+    services_using_volume,
     uncopied_sibling_volume,
-    users_of,
 )
 from orchestrator.core.volumes.promotion import apply_promotion
-from orchestrator.core.volumes.removal import check_idle
-from orchestrator.core.volumes.removed_nodes import forget_primary
+from orchestrator.core.volumes.removal import check_volume_unused
+from orchestrator.core.volumes.removed_nodes import clear_primary
 from orchestrator.core.volumes.sets import volumes_promoted_with
-from orchestrator.core.volumes.stranded import DataPlace, has_one_place, places_of, stranded_places
+from orchestrator.core.volumes.stranded import (
+    SlotDataLocation,
+    do_all_tasks_share_files,
+    slot_locations_of_volume,
+    stranded_locations,
+)
 from orchestrator.core.volumes.usage import mounts_volume
-from orchestrator.features.findings.storage.remedies import commands_to_unpin, empty_start_warning, remedy_commands
+from orchestrator.features.findings.storage.remedies import (
+    commands_to_unpin,
+    empty_start_warning,
+    volume_recovery_commands,
+)
 
 
 def promote(
@@ -55,8 +64,13 @@ def promote(
         return release(snapshot, request, _places(snapshot, request.reference))
     name = request.reference.rpartition(":")[2]
     volume = volume_named(snapshot, name)
-    if request.empty and not request.node and volume.home.HasField("removed") and not has_one_place(snapshot, volume):
-        forget_primary(forgotten := copy_of(volume))  # its services came later, and want a volume on each node
+    if (
+        request.empty
+        and not request.node
+        and volume.home.HasField("removed")
+        and not do_all_tasks_share_files(snapshot, volume)
+    ):
+        clear_primary(forgotten := copy_of(volume))  # its services came later, and want a volume on each node
         return [Update(forgotten)]
     whole = control_pb2.PromoteVolumeRequest(reference=name, node=request.node, empty=request.empty, own=request.own)
     return _promote_volume(snapshot, whole, now, ids=ids)
@@ -74,11 +88,13 @@ def releases_slots(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest
     if not places or places[0].data.kind != types_pb2.SlotData.KIND_VOLUME:
         return bool(places)
     volume = volume_named(snapshot, places[0].data.name)
-    return (request.empty or ":" in request.reference) and not (volume.home.node_id or has_one_place(snapshot, volume))
+    return (request.empty or ":" in request.reference) and not (
+        volume.home.node_id or do_all_tasks_share_files(snapshot, volume)
+    )
 
 
-def _places(snapshot: Snapshot, reference: str) -> list[DataPlace]:
-    return places_named(snapshot, reference) if ":" in reference else places_of(snapshot, reference)
+def _places(snapshot: Snapshot, reference: str) -> list[SlotDataLocation]:
+    return places_named(snapshot, reference) if ":" in reference else slot_locations_of_volume(snapshot, reference)
 
 
 def _promote_volume(
@@ -86,18 +102,18 @@ def _promote_volume(
 ) -> list[Change]:
     volume = _to_promote(snapshot, request)
     name, primary = volume.spec.name, volume.home
-    left = {each.data.node_id for each in stranded_places(snapshot, places_of(snapshot, name))}
-    is_usable = bool(primary.node_id) and not (is_lost(snapshot, volume) or primary.conflict)
+    left = {each.data.node_id for each in stranded_locations(snapshot, slot_locations_of_volume(snapshot, name))}
+    is_usable = bool(primary.node_id) and not (is_primary_lost(snapshot, volume) or primary.conflict)
     if is_usable and not (request.empty and left):
         raise FailedPrecondition(
             f'volume "{name}" is on node "{snapshot.nodes.name_of(primary.node_id)}", which is up; to move it with all its '
             f"data: {swarmctl('volume move {} NODE', name)}"
         )
     if is_missing_on_primary(snapshot, volume):  # its tasks may still have the files open
-        check_idle(snapshot, snapshot.nodes[primary.node_id], name)
+        check_volume_unused(snapshot, snapshot.nodes[primary.node_id], name)
     node = _node_to_promote(snapshot, volume, request)
     check_ready(node)
-    found = candidates(snapshot, name, also=node.id)
+    found = known_contents(snapshot, name, also=node.id)
     copies, has_copy = copies_of(snapshot, volume), contents_on_node(found, node.id, own=False) is not None
     is_own = not request.empty and (request.own or not has_copy)
     is_kept_copy = any(copy.node.id == node.id for copy in copies)
@@ -119,7 +135,7 @@ def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -
     name = request.reference
     if not is_managed(snapshot, name):
         volume = volume_named(snapshot, name)
-        is_known = candidates(snapshot, name) or (request.empty and places_of(snapshot, name))
+        is_known = known_contents(snapshot, name) or (request.empty and slot_locations_of_volume(snapshot, name))
         if (request.node or request.empty) and is_known:
             new = types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER), model=types_pb2.VolumeSpec())
             return volume if volume.id else new
@@ -128,7 +144,7 @@ def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -
                 remedy = advice_without_primary(snapshot, service, name)
                 raise FailedPrecondition(f'volume "{name}" has no copies; to continue elsewhere: {remedy}')
     volume = find(snapshot, kinds.VOLUME, name)
-    if not volume.home.node_id and not candidates(snapshot, volume.spec.name):
+    if not volume.home.node_id and not known_contents(snapshot, volume.spec.name):
         raise FailedPrecondition(f'volume "{volume.spec.name}" has no primary node yet, because no task has used it')
     return volume
 
@@ -145,27 +161,27 @@ def _node_to_promote(
         raise InvalidArgument("node: say where the volume is")
     if request.empty:
         if (node := node_for_empty_volume(snapshot, volume)) is None:
-            unpin = commands_to_unpin(snapshot, users_of(snapshot, volume), *_last_node(snapshot, volume)).removesuffix(
-                " && "
-            )
+            unpin = commands_to_unpin(
+                snapshot, services_using_volume(snapshot, volume), *_last_node(snapshot, volume)
+            ).removesuffix(" && ")
             raise FailedPrecondition(
                 f'no node without a copy can run the tasks of volume "{volume.spec.name}"; '
                 + (f"first: {unpin}" if unpin else "they need an active node that meets their constraints")
             )
         return node
-    if (copy := default_copy(snapshot, volume)) is None:
+    if (copy := default_copy_to_promote(snapshot, volume)) is None:
         problem = (
             "has other contents than its copies" if newest_copy(snapshot, volume) else "has no copy that can take over"
         )
         raise FailedPrecondition(
-            f'volume "{volume.spec.name}" {problem}; to continue: {remedy_commands(snapshot, volume)}'
+            f'volume "{volume.spec.name}" {problem}; to continue: {volume_recovery_commands(snapshot, volume)}'
         )
     return copy.node
 
 
 def _last_node(snapshot: Snapshot, volume: types_pb2.Volume) -> tuple[str, str]:
     """The id of the node where tasks have used the volume, and its host name if it was removed."""
-    used = (each.data.node_id for each in places_of(snapshot, volume.spec.name))
+    used = (each.data.node_id for each in slot_locations_of_volume(snapshot, volume.spec.name))
     return next(used, ""), volume.home.removed.hostname
 
 
@@ -179,7 +195,7 @@ def _check_can_be_primary(snapshot: Snapshot, volume: types_pb2.Volume, node: ty
     check_not_global(snapshot, name)
     for other in snapshot.nodes.with_volume(name):
         if other.id != node.id and other.id not in left:
-            check_idle(snapshot, other, name)
+            check_volume_unused(snapshot, other, name)
 
 
 def _promoted_together(
@@ -187,14 +203,18 @@ def _promoted_together(
 ) -> list[types_pb2.Volume]:
     """The volume, its siblings and its set, promoted to the node. Raises FailedPrecondition if its tasks cannot run there."""
     name = volume.spec.name
-    if allow := command_to_allow_node_for_users(snapshot, volume, node):
+    if allow := commands_to_allow_node_for_volume(snapshot, volume, node):
         raise FailedPrecondition(
             f'constraints keep the tasks of volume "{name}" off "{node_name(node)}"; first: {allow}'
         )
-    if not is_empty and is_lost(snapshot, volume) and (other := uncopied_sibling_volume(snapshot, volume, node)):
+    if (
+        not is_empty
+        and is_primary_lost(snapshot, volume)
+        and (other := uncopied_sibling_volume(snapshot, volume, node))
+    ):
         restore = swarmctl("volume restore --restart --node {} {}", node_reference(snapshot, node), other)
         empty = swarmctl("volume promote --empty --node {} {}", node_reference(snapshot, node), other)
-        others = warn_of_dependents(snapshot, users_of(snapshot, volume_named(snapshot, other)))
+        others = warn_of_dependents(snapshot, services_using_volume(snapshot, volume_named(snapshot, other)))
         raise FailedPrecondition(
             f'the tasks of volume "{name}" also need "{other}", which has no copy; {others}'
             f"{'First' if others else 'first'} restore it: {restore} < ARCHIVE, or give it up: {empty}"
@@ -203,11 +223,13 @@ def _promoted_together(
     of_set = [
         each
         for each in volumes_promoted_with(snapshot, volume)
-        if not command_to_allow_node_for_users(snapshot, each, node)
+        if not commands_to_allow_node_for_volume(snapshot, each, node)
     ]
     # A task needs all its volumes on one node.
     for sibling in {each.id: each for each in (*sibling_volumes(snapshot, volume), *of_set)}.values():
-        copy = default_copy(snapshot, sibling, node.id) if sibling.home.node_id == volume.home.node_id else None
+        copy = (
+            default_copy_to_promote(snapshot, sibling, node.id) if sibling.home.node_id == volume.home.node_id else None
+        )
         if copy is not None:
             together.append(copy_of(sibling))
     for each in together:
@@ -220,7 +242,7 @@ def is_managed(snapshot: Snapshot, name: str) -> bool:
 
 
 def advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
-    """Like `remedy_commands`, for a volume that has no copies or backups and was never moved."""
+    """Like `volume_recovery_commands`, for a volume that has no copies or backups and was never moved."""
     unpin = commands_to_unpin(snapshot, [service], *_last_node(snapshot, volume_named(snapshot, name)))
     empty = unpin + swarmctl("volume promote --empty {}", name)
     restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name)

@@ -16,23 +16,23 @@ from orchestrator.core.queries.lookup import find_node, find_service
 from orchestrator.core.store import Change, Remove, Snapshot, Update, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.dependents import warn_of_dependents
-from orchestrator.core.volumes.directories import directories_of_service
-from orchestrator.core.volumes.homes import command_to_allow_node
-from orchestrator.core.volumes.slot_data import released_entry, with_data
-from orchestrator.core.volumes.stranded import DataPlace, places_of, stranded_places
+from orchestrator.core.volumes.directories import directories_pinning_service
+from orchestrator.core.volumes.primary_nodes import command_to_allow_node
+from orchestrator.core.volumes.slot_data import entry_to_start_empty, with_slot_data
+from orchestrator.core.volumes.stranded import SlotDataLocation, slot_locations_of_volume, stranded_locations
 
 
-def places_named(snapshot: Snapshot, reference: str) -> list[DataPlace]:
+def places_named(snapshot: Snapshot, reference: str) -> list[SlotDataLocation]:
     """The places that `SERVICE[.SLOT]:PATH` or `SERVICE[.SLOT]:VOLUME` names. Raises NotFound."""
     owner, _, name = reference.partition(":")
     prefix, _, number = owner.rpartition(".")
     has_slot = bool(prefix) and number.isdecimal() and len(number) < 20 and snapshot.services.by_name(owner) is None
     service = find_service(snapshot, prefix if has_slot else owner)
-    directories = [DataPlace(*each) for each in directories_of_service(snapshot, service)]
+    directories = [SlotDataLocation(*each) for each in directories_pinning_service(snapshot, service)]
     if name.startswith("/"):
         found = [each for each in directories if each.data.name == normpath(name)]
     else:
-        found = [each for each in places_of(snapshot, name) if each.service.id == service.id]
+        found = [each for each in slot_locations_of_volume(snapshot, name) if each.service.id == service.id]
     if not (found := [each for each in found if not has_slot or each.data.slot == int(number)]):
         known = some_of(sorted({each.data.name for each in directories}))
         hint = f"its directories that do are: {known}" if known else "`swarmctl status` says what a task waits for"
@@ -40,7 +40,9 @@ def places_named(snapshot: Snapshot, reference: str) -> list[DataPlace]:
     return found
 
 
-def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, places: Sequence[DataPlace]) -> list[Change]:
+def release(
+    snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, places: Sequence[SlotDataLocation]
+) -> list[Change]:
     """Lets the stranded slots among `places` start without that data. Raises NotFound, FailedPrecondition, InvalidArgument."""
     if not request.empty or request.own:
         empty = swarmctl("volume promote --empty {}", request.reference)
@@ -48,7 +50,7 @@ def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, place
         raise InvalidArgument(
             f"{request.reference} has no copies; {others}{'To' if others else 'to'} start without it: {empty}"
         )
-    if not (chosen := stranded_places(snapshot, places)):
+    if not (chosen := stranded_locations(snapshot, places)):
         nodes = some_of(sorted({snapshot.nodes.name_of(each.data.node_id) for each in places}))
         reason = f", because its tasks can run on {nodes}" if nodes else ""
         raise FailedPrecondition(f"no task waits for {request.reference}{reason}")
@@ -58,9 +60,9 @@ def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, place
         if node is not None:
             _check_may_run(service, node)
         entries = [
-            released_entry(each.data, node.id if node else "") for each in chosen if each.service.id == service.id
+            entry_to_start_empty(each.data, node.id if node else "") for each in chosen if each.service.id == service.id
         ]
-        changes.append(Update(with_data(snapshot, service, entries)))
+        changes.append(Update(with_slot_data(snapshot, service, entries)))
     volumes = (snapshot.volumes.in_slot(each.data.name, each.service.spec.name, each.data.slot) for each in chosen)
     moving = {volume.id for volume in volumes if volume is not None and volume.HasField("namesake")}
     return [*changes, *(Remove(kinds.VOLUME, id_) for id_ in sorted(moving))]

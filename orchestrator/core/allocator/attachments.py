@@ -11,7 +11,7 @@ from swarm.basics.errors import FailedPrecondition, NotFound, SwarmError
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, AttachmentRequest, ContainerAttachment, Network, Node
 
 from orchestrator.core.allocator.networks import AddressPool
-from orchestrator.core.queries.mesh_keys import key_for_network
+from orchestrator.core.queries.mesh_keys import mesh_key_for_network
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
@@ -95,6 +95,6 @@ def _lacks_key(snapshot: Snapshot, node: Node, request: AttachmentRequest, netwo
 
     False for a container that is attached already: a restarted agent may repeat its request before it reports its key.
     """
-    key = key_for_network(snapshot, network)
+    key = mesh_key_for_network(snapshot, network)
     attached = {(result.request.container_id, result.attachment.network_id) for result in node.attachments}
     return key is not None and not key.is_met_by(node) and (request.container_id, network.id) not in attached

@@ -12,7 +12,7 @@ from functools import lru_cache
 from swarm.v1.types_pb2 import Network, Node
 
 
-def ipv4(text: str) -> ipaddress.IPv4Address | None:
+def parse_ipv4(text: str) -> ipaddress.IPv4Address | None:
     """Parses an address. Returns None if `text` is no IPv4 address (overlay networks support only IPv4)."""
     try:
         return ipaddress.IPv4Address(text)
@@ -27,10 +27,10 @@ def host_addresses_of(nodes: Iterable[Node]) -> list[ipaddress.IPv4Address]:
         for description in (node.description for node in nodes)
         for text in (description.address, description.data_path_address, description.mesh.peer.local_address)
     )
-    return [address for text in texts if text and (address := ipv4(text)) is not None]
+    return [address for text in texts if text and (address := parse_ipv4(text)) is not None]
 
 
-def networks_of(nodes: Iterable[Node]) -> dict[ipaddress.IPv4Network, list[Node]]:
+def host_networks_of(nodes: Iterable[Node]) -> dict[ipaddress.IPv4Network, list[Node]]:
     """The networks that the hosts have or route to, each with its nodes."""
     found: dict[ipaddress.IPv4Network, list[Node]] = {}
     for node in nodes:
@@ -57,7 +57,7 @@ def first_node_in_subnet(
 
 def network_containing(host: str, networks: Iterable[Network]) -> Network | None:
     """The network whose allocated or requested subnet contains the host's address, or None."""
-    address = ipv4(host)
+    address = parse_ipv4(host)
     if address is None:
         return None
     for network in networks:

@@ -15,7 +15,7 @@ from swarm.network.subnets import DEFAULT_POOL, SPARE_POOL, Ranges, is_summary, 
 from swarm.specs.networking.networks import RESERVED
 from swarm.v1.types_pb2 import Cluster, Network, NetworkAttachment, NetworkSpec
 
-from orchestrator.core.allocator.hosts import host_addresses_of, ipv4, networks_of
+from orchestrator.core.allocator.hosts import host_addresses_of, host_networks_of, parse_ipv4
 from orchestrator.core.allocator.rotation import Rotation
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import bare_address
@@ -38,7 +38,7 @@ def needs_allocation(snapshot: Snapshot, network: Network) -> bool:
     return not is_complete or network.encrypted != is_encrypted(snapshot.cluster, network.spec)
 
 
-class NetworkPool:
+class NetworkAllocator:
     """Gives free VNIs and subnets to networks during one run of the allocator. Those of `networks` are taken already."""
 
     def __init__(self, snapshot: Snapshot, networks: Collection[Network], rotation: Rotation) -> None:
@@ -67,7 +67,7 @@ class NetworkPool:
     def _free_subnets(self) -> Iterator[ipaddress.IPv4Network]:
         """Yields the free subnets, the best first. Each is free at the moment when it is yielded."""
         nodes = self._snapshot.nodes
-        hosts = [*map(ipaddress.IPv4Network, host_addresses_of(nodes)), *networks_of(nodes)]
+        hosts = [*map(ipaddress.IPv4Network, host_addresses_of(nodes)), *host_networks_of(nodes)]
         for avoided in map(Ranges, (map(site_of, hosts), hosts, (one for one in hosts if not is_summary(one)))):
             yield from (
                 one
@@ -120,7 +120,7 @@ class AddressPool:
 
     def take_requested(self, text: str) -> bool:
         """Takes a requested address. Returns whether it was free and is a usable address of the subnet."""
-        number = int(ipv4(text) or 0)
+        number = int(parse_ipv4(text) or 0)
         first, last = int(self._subnet.network_address) + 1, int(self._subnet.broadcast_address) - 1
         if not first <= number <= last or self._is_taken(number):
             return False

@@ -33,7 +33,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.allocator.attachments import attach_containers
-from orchestrator.core.allocator.networks import AddressPool, NetworkPool, needs_allocation
+from orchestrator.core.allocator.networks import AddressPool, NetworkAllocator, needs_allocation
 from orchestrator.core.allocator.ports import assign_published_ports, host_mode_ports
 from orchestrator.core.allocator.rotation import Rotation
 from orchestrator.core.queries.task_networks import needs_ingress, networks_of
@@ -127,7 +127,7 @@ def _allocate_networks(snapshot: Snapshot, rotation: Rotation, faults: Faults) -
     )
     if not waiting:
         return []
-    pool = NetworkPool(snapshot, snapshot.networks, rotation)
+    pool = NetworkAllocator(snapshot, snapshot.networks, rotation)
     changes: list[Change] = []
     # Handle networks with a requested subnet first, so that chosen subnets do not overlap with these.
     for network in sorted(waiting, key=lambda network: not network.spec.subnet):

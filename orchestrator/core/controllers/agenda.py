@@ -18,7 +18,7 @@ from orchestrator.core.controllers.service_view import ServiceView, Slot
 from orchestrator.core.controllers.slots import needs_no_action
 from orchestrator.core.controllers.updates import is_slot_tracked_by_update
 from orchestrator.core.queries.update_status import is_paused
-from orchestrator.core.services.update_defaults import slots_at_once
+from orchestrator.core.services.update_defaults import max_slots_updating_at_once
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.states import is_healthy
@@ -55,18 +55,20 @@ class Agenda:
 
     def estimate_slot_count(self, snapshot: Snapshot, service_id: str) -> int:
         """Estimates how many slots the next round will reconcile."""
-        if self._any_wanted != snapshot.tasks.any_wanted(service_id):
+        if self._any_wanted != snapshot.tasks.has_wanted_task(service_id):
             return snapshot.tasks.count_of_service(service_id)
         return len(self._open)
 
     def begin_round(self, snapshot: Snapshot, service_id: str) -> set[SlotKey] | None:
         """Begins a round of the control loop. Returns the keys of the slots to reconcile, or None for all slots."""
-        before, self._any_wanted = self._any_wanted, snapshot.tasks.any_wanted(service_id)
+        before, self._any_wanted = self._any_wanted, snapshot.tasks.has_wanted_task(service_id)
         if before != self._any_wanted:  # the reaper keeps other tasks of a service that wants none
             self.idle, self._open, self._outdated, self._first_awake = set(), set(), [], 1
             return None
         if self._outdated and not is_paused(service := snapshot.services[service_id]):
-            for key in reversed(self._outdated[: slots_at_once(service, len(self.idle) + len(self._open))]):
+            for key in reversed(
+                self._outdated[: max_slots_updating_at_once(service, len(self.idle) + len(self._open))]
+            ):
                 self.wake_slot(key)
         keys, self._open = self._open, set()
         return keys

@@ -23,17 +23,17 @@ from swarm.basics.clock import seconds_of
 from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.v1.types_pb2 import Service, Task
 
-from orchestrator.core.controllers.firing import History, firing_since, is_expression_true
+from orchestrator.core.controllers.firing import ExpressionHistory, alert_firing_since, is_expression_true
 from orchestrator.core.controllers.recovery import stack_recovered_at
 from orchestrator.core.queries.roles import may_fail_with_stack
 from orchestrator.core.queries.scraping import has_scrape_label, scraped_tasks
 from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.services.alert_watch import (
     FIGURES_TIMEOUT,
-    Condition,
-    awaited_conditions,
-    latest_end,
-    watch_of,
+    ReleaseCondition,
+    alert_watch_of,
+    alerts_that_can_fail_update,
+    latest_end_of_alert_watch,
 )
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import is_wanted
@@ -41,12 +41,12 @@ from orchestrator.core.store.states import is_wanted
 MAX_SAMPLED = 20  # new tasks whose scrapes are awaited
 
 
-class Evidence(NamedTuple):
+class AlertHistory(NamedTuple):
     """The history that Prometheus has of one alert that can fail a release."""
 
-    condition: Condition
-    before: History  # up to the start of the change
-    lately: History
+    condition: ReleaseCondition
+    before: ExpressionHistory  # up to the start of the change
+    lately: ExpressionHistory
     problem: str = ""  # why its metrics are missing
 
 
@@ -55,7 +55,7 @@ def change_started_at(service: Service) -> float:
     return seconds_of((service.canary if service.HasField("canary") else service.update_status).started_at)
 
 
-def sampled_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
+def sampled_new_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
     """The new tasks that Prometheus must scrape before the update can pass.
 
     These are the oldest task and the newest ones, at most MAX_SAMPLED in all."""
@@ -66,13 +66,13 @@ def sampled_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
 
 
 def judge_by_alerts(
-    snapshot: Snapshot, service: Service, evidence: Sequence[Evidence], scraped: Mapping[str, float], now: float
+    snapshot: Snapshot, service: Service, evidence: Sequence[AlertHistory], scraped: Mapping[str, float], now: float
 ) -> Service | None:
     """Passes or fails the service's update or canary by its stack's alerts.
 
     Returns a copy of the service with the verdict, or None if it is too early for one. `scraped` maps a task's id to
     the time of its second scrape by Prometheus. `now` is the wall-clock time."""
-    replaced_at = seconds_of(watch_of(service).replaced_at) or inf
+    replaced_at = seconds_of(alert_watch_of(service).replaced_at) or inf
     times = _second_scrape_times(snapshot, service, scraped)
     recovered = stack_recovered_at(snapshot, services_in_same_stack(snapshot, service), change_started_at(service))
     counts_from = max(min(times), recovered, change_started_at(service))
@@ -80,9 +80,9 @@ def judge_by_alerts(
     judging = [each for each in evidence if not _why_alert_is_ignored(each, attempts)]
     for each in judging if _may_have_caused_alert(snapshot, service) else ():
         counted = {at: holds for at, holds in each.lately.items() if at >= counts_from}
-        if firing_since(counted, each.condition.duration) is not None:
+        if alert_firing_since(counted, each.condition.duration) is not None:
             summary = each.condition.alert.summary
-            return with_verdict(service, failure=f"{each.condition} fired" + (f": {summary}" if summary else ""))
+            return with_alert_verdict(service, failure=f"{each.condition} fired" + (f": {summary}" if summary else ""))
     if replaced_at == inf:
         return None
     reasons = [
@@ -91,20 +91,20 @@ def judge_by_alerts(
     if judging and not _have_alerts_stayed_quiet(judging, max(*times, counts_from)):
         if (is_unscraped := max(times) == inf) and now < replaced_at + FIGURES_TIMEOUT:
             return None
-        if not is_unscraped and now < latest_end(service, [each.condition for each in judging]):
+        if not is_unscraped and now < latest_end_of_alert_watch(service, [each.condition for each in judging]):
             return None
         reasons.append(
             "Prometheus has not scraped all new tasks" if is_unscraped else "the metrics gave no clear result in time"
         )
-    return with_verdict(service, unjudged=reasons[:3])
+    return with_alert_verdict(service, unjudged=reasons[:3])
 
 
-def with_verdict(service: Service, *, failure: str = "", unjudged: Collection[str] = ()) -> Service:
+def with_alert_verdict(service: Service, *, failure: str = "", unjudged: Collection[str] = ()) -> Service:
     """A copy of the service that records why alerts failed its update or canary, or why they could not judge it.
 
     Without `failure`, the change has passed."""
     changed = copy_of(service)
-    watch = watch_of(changed)
+    watch = alert_watch_of(changed)
     watch.verdict.failure, watch.unjudged = failure, "; ".join(unjudged)
     return changed
 
@@ -113,7 +113,7 @@ def _second_scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[
     """For each new task, the time by which Prometheus had scraped twice since that task started.
 
     The time is infinite if that has not happened yet."""
-    tasks = sampled_tasks(snapshot, service)
+    tasks = sampled_new_tasks(snapshot, service)
     if has_scrape_label(service):
         return [scraped.get(task.id, inf) for task in tasks] or [inf]
     # Other services export the metrics, so assume that they are scraped on time.
@@ -140,13 +140,13 @@ def _is_from_earlier_attempt(task: Task, service: Service) -> bool:
     return seconds_of(task.meta.created_at) < change_started_at(service) and not is_wanted(task)
 
 
-def _why_alert_is_ignored(evidence: Evidence, attempts: Sequence[Task]) -> str:
+def _why_alert_is_ignored(evidence: AlertHistory, attempts: Sequence[Task]) -> str:
     """Why this alert cannot fail the change, for example because it was already firing. Empty if it can.
 
     `attempts` are the tasks of earlier attempts to deploy this version."""
     if not evidence.before:
         return evidence.problem or "has no metrics from before the change"
-    since = firing_since(evidence.before, evidence.condition.duration)
+    since = alert_firing_since(evidence.before, evidence.condition.duration)
     if since is None:
         return "was active before the change" if is_expression_true(evidence.before) else ""
     has_seen_start = since > min(evidence.before)
@@ -154,7 +154,7 @@ def _why_alert_is_ignored(evidence: Evidence, attempts: Sequence[Task]) -> str:
     return "" if has_seen_start and ran_then else "was active before the change"
 
 
-def _have_alerts_stayed_quiet(judging: Sequence[Evidence], since: float) -> bool:
+def _have_alerts_stayed_quiet(judging: Sequence[AlertHistory], since: float) -> bool:
     """Whether each alert has been observed for its whole duration after `since`, and its expression is false now."""
     return all(
         max(each.lately, default=0.0) > since + each.condition.duration and not is_expression_true(each.lately)
@@ -178,4 +178,4 @@ def _awaits_alerts_or_has_failed(snapshot: Snapshot, other: Service, service: Se
     has_failed = bool(other.update_status.reason) and seconds_of(other.update_status.started_at) >= change_started_at(
         service
     )
-    return has_failed or bool(watch_of(other).verdict.failure or awaited_conditions(snapshot, other))
+    return has_failed or bool(alert_watch_of(other).verdict.failure or alerts_that_can_fail_update(snapshot, other))

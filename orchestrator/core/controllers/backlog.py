@@ -42,7 +42,7 @@ from orchestrator.core.store import (
 from orchestrator.core.store.states import is_ended, is_serving
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.contents import may_conflict
-from orchestrator.core.volumes.homes import possible_users
+from orchestrator.core.volumes.primary_nodes import services_that_may_use
 
 
 @dataclass
@@ -271,7 +271,7 @@ def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
 
 def _ids_of_mounting_services(snapshot: Snapshot, volume: str) -> Iterable[str]:
     """The ids of the services that may mount the volume of this name."""
-    return [service.id for service in possible_users(snapshot, volume)]
+    return [service.id for service in services_that_may_use(snapshot, volume)]
 
 
 def _shared_settings(obj: object) -> ClusterSpec | TeamSpec | None:

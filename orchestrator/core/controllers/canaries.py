@@ -26,9 +26,9 @@ from orchestrator.core.controllers.pace import HandoverLimiter
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop_task
 from orchestrator.core.controllers.slots import reconcile_slot
 from orchestrator.core.controllers.updates import update_failure_in_slots
-from orchestrator.core.queries.update_status import set_status
-from orchestrator.core.services.alert_watch import await_verdict
-from orchestrator.core.services.update_defaults import failure_action
+from orchestrator.core.queries.update_status import set_update_status
+from orchestrator.core.services.alert_watch import advance_alert_watch
+from orchestrator.core.services.update_defaults import effective_failure_action
 from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.task_table import SlotKey
@@ -93,7 +93,7 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
 def _await_alert_verdict(view: ServiceView) -> Decision:
     """Begins or continues the wait until the stack's alerts pass or fail the canary. All its tasks must be serving."""
     changed = copy_of(view.service)
-    deadline = await_verdict(view.snapshot, changed, view.now)
+    deadline = advance_alert_watch(view.snapshot, changed, view.now)
     return Decision(() if changed == view.service else (Update(changed),), deadline)
 
 
@@ -108,10 +108,10 @@ def _keeps_serving_after_promotion(view: ServiceView, slot: Slot) -> bool:
 def _with_failed_canary(view: ServiceView, what: str) -> Service:
     """A copy of the service after its canary has failed. The failure action pauses the canary, or rolls it back."""
     service = copy_of(view.service)
-    if failure_action(view.snapshot, service.spec) != FAILURE_ACTION_ROLLBACK:
+    if effective_failure_action(view.snapshot, service.spec) != FAILURE_ACTION_ROLLBACK:
         service.canary.failure = what
         return service
-    set_status(service, UPDATE_STATE_ROLLBACK_COMPLETED, view.now, cause=UPDATE_CAUSE_FAILURE, reason=what)
+    set_update_status(service, UPDATE_STATE_ROLLBACK_COMPLETED, view.now, cause=UPDATE_CAUSE_FAILURE, reason=what)
     service.update_status.started_at.CopyFrom(service.canary.started_at)
     service.update_status.message = f"canary {service.update_status.message}"
     service.ClearField("canary")

@@ -27,11 +27,11 @@ from orchestrator.core.controllers.backlog import Backlog, ChangeRecorder, quoru
 from orchestrator.core.controllers.dependencies import awaited_dependency
 from orchestrator.core.controllers.leases import TaskLeases
 from orchestrator.core.controllers.losses import ReplacementBudget
-from orchestrator.core.controllers.mesh import keep_mesh
+from orchestrator.core.controllers.mesh import maintain_mesh
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.moves import SETTLE_DELAY, rebalance, rebalances_automatically
 from orchestrator.core.controllers.nodes import orphan_tasks
-from orchestrator.core.controllers.reaper import reap_service, reap_versions
+from orchestrator.core.controllers.reaper import reap_secrets_and_configs, reap_service
 from orchestrator.core.controllers.services import reconcile_service
 from orchestrator.core.controllers.team_limits import update_team_limits
 from orchestrator.core.controllers.volumes.primaries import VOLUMES_STEP, VolumePrimaries
@@ -50,9 +50,9 @@ from orchestrator.core.store import (
 )
 from orchestrator.core.store.faults import STRICT, Faults, Guard
 from orchestrator.core.store.snapshot import apply_changes
-from orchestrator.core.volumes.discarding import discard_volumes
+from orchestrator.core.volumes.discarding import discard_anonymous_volumes
 from orchestrator.core.volumes.given_volumes import record_volumes_of_removed_tasks
-from orchestrator.core.volumes.left_directories import remember_directories
+from orchestrator.core.volumes.left_directories import record_directories_of_removed_services
 
 MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
 RETRY_DELAY = 1.0  # seconds between two rounds without events, while an object raises exceptions
@@ -222,21 +222,21 @@ class ControlCore:
         parts: _ChangesByGuard = {}
         if self.backlog.discards:
             with (guard := self.faults.guard(VOLUMES_STEP)):
-                parts[guard], self.backlog.discards = list(discard_volumes(snapshot, now)), False
+                parts[guard], self.backlog.discards = list(discard_anonymous_volumes(snapshot, now)), False
         return parts
 
     def _record_directories_of_removed_services(self, snapshot: Snapshot, services: Iterable[str]) -> _ChangesByGuard:
         """Records the host directories of removed services, so that the services that replace them find those nodes."""
         parts: _ChangesByGuard = {}
         with (guard := self.faults.guard("the tracking of bind mounts")):
-            parts[guard] = list(remember_directories(snapshot, services))
+            parts[guard] = list(record_directories_of_removed_services(snapshot, services))
         return parts
 
     def _reap_secrets_and_configs(self, snapshot: Snapshot) -> _ChangesByGuard:
         parts: _ChangesByGuard = {}
         if self.backlog.versions:
             with (guard := self.faults.guard("the reaper of secrets and configs")):
-                parts[guard], self.backlog.versions = reap_versions(snapshot), False
+                parts[guard], self.backlog.versions = reap_secrets_and_configs(snapshot), False
         return parts
 
     def _rebalance(self, snapshot: Snapshot, now: float, *, nodes_changed: bool) -> _ChangesByGuard:
@@ -306,7 +306,7 @@ class ControlCore:
         parts: _ChangesByGuard = {}
         if self.backlog.mesh_at is not None and self.backlog.mesh_at <= now:
             with (guard := self.faults.guard("the controller of encryption keys")):
-                decision = keep_mesh(snapshot, now)
+                decision = maintain_mesh(snapshot, now)
                 parts[guard], self.backlog.mesh_at = decision.changes, decision.wake_at
         return parts
 

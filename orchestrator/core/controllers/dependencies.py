@@ -25,7 +25,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.service_view import ServiceState
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_healthy, running_since
@@ -49,7 +49,7 @@ def unmet_dependency(snapshot: Snapshot, service: Service, now: float) -> Servic
     """The first dependency that the service still waits for. Ignores removed services. `now` is the wall-clock time."""
     for dependency in service.spec.depends_on:
         other = snapshot.services.by_name(dependency.service)
-        if other is main_of(snapshot, service.id):
+        if other is main_service_of(snapshot, service.id):
             continue  # in a pod, the agent lets each sidecar wait for its own partner
         met = _IS_MET[dependency.condition or DEPENDENCY_CONDITION_STARTED]
         if met is _IS_MET[DEPENDENCY_CONDITION_STARTED] and dependency.service == partner_of(service.spec.task):

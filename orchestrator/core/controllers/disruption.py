@@ -40,15 +40,15 @@ from orchestrator.core.controllers.majority import (
 )
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.lookup import name_of_task
-from orchestrator.core.queries.pods import main_of
-from orchestrator.core.queries.quorums import forms_quorum, member_id, peers_of
+from orchestrator.core.queries.pods import main_service_of
+from orchestrator.core.queries.quorums import forms_quorum, member_id, services_replicating_data_of
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.services.update_defaults import (
     active_update_config,
     follows_rollback_settings,
     parallelism_advice,
 )
-from orchestrator.core.services.verdicts import failed_task
+from orchestrator.core.services.verdicts import task_failing_update
 from orchestrator.core.store import Snapshot, earliest
 from orchestrator.core.store.states import (
     has_run,
@@ -60,8 +60,8 @@ from orchestrator.core.store.states import (
     needs_old_address,
 )
 from orchestrator.core.store.task_table import SlotKey, slot_key
-from orchestrator.core.volumes.homes import volumes_with_primary
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.primary_nodes import volumes_with_primary
+from orchestrator.core.volumes.slots import local_volume_names
 
 
 def serves_on_live_node(state: ServiceState, task: Task) -> bool:
@@ -115,7 +115,7 @@ class BlockingSlot(NamedTuple):
 
 
 @dataclass
-class Disruptions:
+class DisruptionBudget:
     """Decides which serving tasks of one service may stop in one round of the control loop.
 
     `keys` are the slots that the round reconciles (None means all), and `idle` are the service's other slots."""
@@ -169,7 +169,7 @@ class Disruptions:
         That applies to the members of a quorum. While any node is drained, it also applies to slots with volumes of
         their own, unless the service updates all at once."""
         snapshot, service = self.state.snapshot, self.state.service
-        if self._is_quorum_member or not peers_of(snapshot, service):
+        if self._is_quorum_member or not services_replicating_data_of(snapshot, service):
             return self._is_quorum_member
         return not active_update_config(service).all_at_once and any(
             node.spec.availability == AVAILABILITY_DRAIN for node in snapshot.nodes
@@ -264,7 +264,10 @@ class Disruptions:
         keeps_serving = any(_keeps_serving(state, task) for task in slot.current)
         if not slot.current or slot.is_canary or keeps_serving:
             return False
-        if service.update_status.state in IN_PROGRESS and failed_task(service, slot.tasks, state.now) is not None:
+        if (
+            service.update_status.state in IN_PROGRESS
+            and task_failing_update(service, slot.tasks, state.now) is not None
+        ):
             return False  # the update's settings tolerate this failure, or it would have ended
         if slot.newest.opens_slot and is_unplaceable(slot.newest) and _belongs_to_update(state, slot.newest):
             return False  # the update has added this replica, which may need the room of an old task
@@ -272,7 +275,7 @@ class Disruptions:
         if not slot.newest.slot and (is_kept_off or state.node_condition(slot.newest) is not NodeCondition.OK):
             # A global service misses a node only if that node is lost with data, which a quorum may need.
             is_lost = state.node_condition(slot.newest) is NodeCondition.LOST and bool(_last_node_id(slot))
-            if not is_lost or not any(local_volumes(state.snapshot, state.spec_with_sidecars, with_fresh=False)):
+            if not is_lost or not any(local_volume_names(state.snapshot, state.spec_with_sidecars, with_fresh=False)):
                 return False
         return slot.newest.status.state != TASK_STATE_COMPLETE
 
@@ -293,10 +296,10 @@ def slots_blocking_stop(
     With `alone`, only this task leaves; otherwise all tasks of the node do. `now` is the wall-clock time."""
     service = snapshot.services.get(task.service_id)
     revision = None if service is None else snapshot.revisions.get(service.revision_id)
-    if service is None or revision is None or not is_serving(task) or main_of(snapshot, service.id) is not None:
+    if service is None or revision is None or not is_serving(task) or main_service_of(snapshot, service.id) is not None:
         return []
     state = ServiceState(snapshot, service, revision, now)
-    return Disruptions(state, empties_node=not alone, reboots_node=in_reboot).blocking_slots(task)
+    return DisruptionBudget(state, empties_node=not alone, reboots_node=in_reboot).blocking_slots(task)
 
 
 class LastingBlock(NamedTuple):
@@ -311,10 +314,10 @@ def find_lasting_block(snapshot: Snapshot, service: Service, now: float) -> Last
 
     None if nothing is blocked, or if the wait is only for starting tasks. `now` is the wall-clock time."""
     revision, has_quorum = snapshot.revisions.get(service.revision_id), forms_quorum(snapshot, service)
-    if revision is None or main_of(snapshot, service.id) is not None:
+    if revision is None or main_service_of(snapshot, service.id) is not None:
         return None
     state = ServiceState(snapshot, service, revision, now)
-    disruptions = Disruptions(state)
+    disruptions = DisruptionBudget(state)
     keys = [
         key
         for key, tasks in snapshot.tasks.slots(service.id)

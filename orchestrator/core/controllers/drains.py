@@ -20,10 +20,10 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.controllers.disruption import Disruptions, LastingBlock
+from orchestrator.core.controllers.disruption import DisruptionBudget, LastingBlock
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.lookup import name_of_task
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_healthy, is_live, is_stuck, is_unplaceable
 from orchestrator.core.store.tables import node_name
@@ -89,10 +89,10 @@ def is_being_replaced(snapshot: Snapshot, task: Task) -> bool:
 def _drained_tasks_of_service(snapshot: Snapshot, service: Service, node: Node, now: float) -> Iterator[DrainedTask]:
     is_drained = node.spec.availability == AVAILABILITY_DRAIN and node.status.state == NODE_STATE_READY
     revision = snapshot.revisions.get(service.revision_id)
-    if not is_drained or revision is None or service.removing or main_of(snapshot, service.id) is not None:
+    if not is_drained or revision is None or service.removing or main_service_of(snapshot, service.id) is not None:
         return
     state = ServiceState(snapshot, service, revision, now)
-    disruptions = Disruptions(state)
+    disruptions = DisruptionBudget(state)
     here = (task for task in snapshot.tasks.on_node(node.id) if task.service_id == service.id)
     for slot in state.slots({slot_key(task) for task in here if is_live(task)}):
         task = next(each for each in slot.current if each.node_id == node.id and is_live(each))

@@ -21,8 +21,8 @@ from orchestrator.core.services.update_defaults import (
     clients_of,
     has_safe_updates,
     has_sidecar_outside_pod,
-    is_safe_swarm,
     serving_task,
+    swarm_has_safe_updates,
 )
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
@@ -148,7 +148,7 @@ class ReadinessPlanner:
         preserve."""
         spec = self.service.spec
         asks = self._has_readiness_check or spec.task.container.HasField("start_timeout")
-        return bool(spec.routes) and (asks or is_safe_swarm(self.snapshot))
+        return bool(spec.routes) and (asks or swarm_has_safe_updates(self.snapshot))
 
     @cached_property
     def _must_open_predecessor_ports(self) -> bool:

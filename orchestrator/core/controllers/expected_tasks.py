@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import TASK_STATE_COMPLETE, Service
 
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.modes.stopped import with_stopped
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.queries.servers import is_server
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run
@@ -30,7 +30,7 @@ def expected_tasks(snapshot: Snapshot, service: Service) -> int:
     desired = mode.desired_task_count(snapshot, service)
     if mode.follows_nodes and not desired and not is_job(service.spec):
         return int(_should_have_task(snapshot, service))
-    pod = filter(None, (service, main_of(snapshot, service.id)))  # a sidecar ends with its main task
+    pod = filter(None, (service, main_service_of(snapshot, service.id)))  # a sidecar ends with its main task
     return max(0, desired - max(_count_finished_slots(snapshot, each) for each in pod))
 
 

@@ -11,10 +11,10 @@ from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 RESOLVE_AFTER = 90  # seconds without a result that end an alert; the series of a replaced task are back sooner
 LOOK_BACK = 600  # seconds of history that each check reads, besides the alert's duration
 
-type History = Mapping[float, bool]  # whether the expression held, by wall-clock time
+type ExpressionHistory = Mapping[float, bool]  # whether the expression held, by wall-clock time
 
 
-def firing_since(history: History, duration: float, known_since: float | None = None) -> float | None:
+def alert_firing_since(history: ExpressionHistory, duration: float, known_since: float | None = None) -> float | None:
     """When the expression of a firing alert became true. None if the alert does not fire.
 
     `known_since` is the result of the previous call, because the alert may have begun to fire before this history
@@ -31,5 +31,5 @@ def firing_since(history: History, duration: float, known_since: float | None = 
     return since
 
 
-def is_expression_true(history: History) -> bool:
+def is_expression_true(history: ExpressionHistory) -> bool:
     return bool(history) and history[max(history)]

@@ -29,7 +29,7 @@ from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_error_rat
 from orchestrator.core.controllers.recovery import recovered_from_restarts_at, stack_recovered_at
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.queries.stacks import services_in_same_stack, services_of
-from orchestrator.core.services.site_watch import watch_of
+from orchestrator.core.services.site_watch import site_watch_of
 from orchestrator.core.services.update_defaults import monitor_period
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_serving
@@ -42,7 +42,7 @@ EXTENSION = VERDICT_TIMEOUT - 2.0  # seconds that suspects are watched longer; t
 
 
 @dataclass(frozen=True)
-class Windows[T]:
+class TimeWindows[T]:
     """One value for each of four time windows that all end now: the window's length in seconds, or its responses."""
 
     recent: T
@@ -52,7 +52,7 @@ class Windows[T]:
 
 
 @dataclass(frozen=True)
-class Trial:
+class ErrorRateCheck:
     """The new tasks of one service whose 5xx rate is due to be checked, and the facts that the check needs."""
 
     service_id: str
@@ -72,12 +72,12 @@ class Trial:
     is_disturbed: bool = False
 
     @property
-    def windows(self) -> Windows[float]:
+    def windows(self) -> TimeWindows[float]:
         during = min(max(1.0, self.seconds), MAX_WINDOW - BEFORE)
-        return Windows(min(RECENT, during), during, during + BEFORE, MAX_WINDOW)
+        return TimeWindows(min(RECENT, during), during, during + BEFORE, MAX_WINDOW)
 
 
-def is_judged(service: Service) -> bool:
+def may_check_error_rate(service: Service) -> bool:
     """Whether the service has an update or a canary under way whose 5xx rate may be checked.
 
     The service must have routes or belong to a stack. A rollback is never checked."""
@@ -90,7 +90,7 @@ def _is_updating(service: Service) -> bool:
     return service.update_status.state == UPDATE_STATE_UPDATING
 
 
-def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
+def due_error_rate_check(snapshot: Snapshot, service: Service, now: float) -> ErrorRateCheck | None:
     """The service's new tasks whose 5xx rate is due to be checked, or None if no task is due.
 
     The tasks of an update are checked during their monitor period, and those of a canary until the canary ends."""
@@ -105,7 +105,7 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
     if not tasks:
         return None
     old_serve = any(task.id not in new for task in serving) and canary_percent(service) < 100
-    return Trial(
+    return ErrorRateCheck(
         service.id,
         state.revision.id,
         tasks,
@@ -132,7 +132,7 @@ def _may_errors_have_other_cause(snapshot: Snapshot, service: Service, front_id:
     others = [each for each in stack if each.id != service.id]
     if not front_id:
         return not service.HasField("canary") and now < recovered_from_restarts_at(snapshot, others, began)
-    watch = watch_of(service)
+    watch = site_watch_of(service)
     has_baseline = watch is not None and any(each.service_id == front_id for each in watch.baselines)
     return not has_baseline or any(map(_is_updating, others)) or now < stack_recovered_at(snapshot, stack, began)
 
@@ -157,7 +157,7 @@ def _revisions_failed_for_errors(snapshot: Snapshot, service: Service, serving: 
     return frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)})
 
 
-def nodes_of_other_services(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
+def nodes_of_other_services(snapshot: Snapshot, trial: ErrorRateCheck, now: float) -> list[Node]:
     """The nodes that run the stack's other services, such as its database. Their failure would look like a bad release.
 
     Healthy old tasks do not rule out such a failure, because their connections may lead to other nodes."""
@@ -178,7 +178,7 @@ def nodes_of_other_services(snapshot: Snapshot, trial: Trial, now: float) -> lis
     return list(found.values())
 
 
-def failure_reasons(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
+def error_rate_failures(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> dict[str, str]:
     """Maps the id of each new task with too many 5xx responses to the reason in words.
 
     A task fails if its own rate is clearly too high. It also fails if that is true of the whole revision, and its own
@@ -204,7 +204,7 @@ def failure_reasons(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str,
     return found
 
 
-def _failures_by_frontend_errors(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
+def _failures_by_frontend_errors(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> dict[str, str]:
     """Maps each new task's id to why it fails, judged by the responses of the frontend that calls it, such as nginx.
 
     The errors must last until now, because a stop-first update causes some before its new task serves."""
@@ -221,7 +221,7 @@ def _failures_by_frontend_errors(trial: Trial, traffic: Windows[ServiceTraffic])
     }
 
 
-def _task_ids_needing_more_requests(trial: Trial, traffic: Windows[ServiceTraffic]) -> frozenset[str]:
+def _task_ids_needing_more_requests(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> frozenset[str]:
     """The ids of the new tasks that may not pass yet: many of their requests fail, but too few to rule out chance.
 
     Only the errors of tasks without a verdict are considered."""
@@ -244,7 +244,7 @@ def _have_errors_subsided(recent: ErrorRate, usual: ErrorRate) -> bool:
     return recent.requests >= ENOUGH_REQUESTS and not recent.exceeds(usual)
 
 
-def _baseline_rate(trial: Trial, traffic: Windows[ServiceTraffic]) -> ErrorRate:
+def _baseline_rate(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> ErrorRate:
     """The error rate that the new tasks are compared with: that of the old tasks, or the site's rate before the
     change."""
     if trial.front_id:
@@ -252,7 +252,7 @@ def _baseline_rate(trial: Trial, traffic: Windows[ServiceTraffic]) -> ErrorRate:
     return _rate_of_old_tasks(trial, traffic.during if trial.old_serve else traffic.remembered)
 
 
-def _rate_of_new_tasks(trial: Trial, window: ServiceTraffic) -> ErrorRate:
+def _rate_of_new_tasks(trial: ErrorRateCheck, window: ServiceTraffic) -> ErrorRate:
     """The error rate of the new tasks in one window.
 
     If requests reach them through another service, such as nginx, this is the rate of all responses of that service."""
@@ -261,7 +261,7 @@ def _rate_of_new_tasks(trial: Trial, window: ServiceTraffic) -> ErrorRate:
     return ErrorRate.of(*(part for id_, part in window.revisions.items() if trial.front_id or id_ == trial.revision_id))
 
 
-def _rate_of_old_tasks(trial: Trial, window: ServiceTraffic) -> ErrorRate:
+def _rate_of_old_tasks(trial: ErrorRateCheck, window: ServiceTraffic) -> ErrorRate:
     if trial.new_pods:
         return ErrorRate.of(window.revisions.get(trial.revision_id)).without(_rate_of_new_tasks(trial, window))
     return ErrorRate.of(
@@ -269,7 +269,7 @@ def _rate_of_old_tasks(trial: Trial, window: ServiceTraffic) -> ErrorRate:
     )
 
 
-def _other_baseline_rates(trial: Trial, traffic: Windows[ServiceTraffic]) -> Iterator[ErrorRate]:
+def _other_baseline_rates(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> Iterator[ErrorRate]:
     """Yields further error rates that the new tasks must exceed to fail, such as that of the old tasks just now.
 
     Each would reveal an outage that is not the new version's fault, and that the old revision's average hides."""
@@ -286,9 +286,9 @@ def _other_baseline_rates(trial: Trial, traffic: Windows[ServiceTraffic]) -> Ite
             yield ErrorRate.of(traffic.recent.tasks.get(id_))
 
 
-def verdict_changes(snapshot: Snapshot, trial: Trial, traffic: Windows[ServiceTraffic]) -> list[Change]:
+def verdict_changes(snapshot: Snapshot, trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> list[Change]:
     """The changes that store each due task's verdict, passed or failed. `snapshot` may be newer than `trial`."""
-    failed, changes = failure_reasons(trial, traffic), list[Change]()
+    failed, changes = error_rate_failures(trial, traffic), list[Change]()
     for task_id in sorted({*failed, *(trial.finished - _task_ids_needing_more_requests(trial, traffic))}):
         if (task := snapshot.tasks.get(task_id)) is not None:
             judged = copy_of(task)

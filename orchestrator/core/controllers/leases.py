@@ -29,7 +29,7 @@ from swarm.v1.types_pb2 import (
     TaskLease,
 )
 
-from orchestrator.core.queries.singletons import rival_tasks
+from orchestrator.core.queries.singletons import mutually_exclusive_tasks
 from orchestrator.core.services.sole_writers import needs_lease
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, earliest
 from orchestrator.core.store.states import is_confirmed_stopped, is_live, is_wanted
@@ -118,7 +118,7 @@ def _next_lease_state(
         # Its node is back, and it has yet to start. But another task may have taken its turn.
         return (
             (TASK_LEASE_EXPIRED, now + RIVAL_CHECK_INTERVAL)
-            if any(rival_tasks(snapshot, task))
+            if any(mutually_exclusive_tasks(snapshot, task))
             else (TASK_LEASE_RENEWED, None)
         )
     if not is_lost:

@@ -18,12 +18,18 @@ from swarm.specs.scheduling.modes import current_replicas, mode_name
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState
-from orchestrator.core.queries.quorums import MemberId, QuorumMember, keeps_majority, members_in, peers_of
+from orchestrator.core.queries.quorums import (
+    MemberId,
+    QuorumMember,
+    keeps_majority,
+    quorum_members_in_service,
+    services_replicating_data_of,
+)
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, is_rollback
 from orchestrator.core.services.update_defaults import active_update_config, monitor_period
-from orchestrator.core.services.verdicts import failed_task, update_failure
+from orchestrator.core.services.verdicts import task_failing_update, why_update_failed
 from orchestrator.core.store.states import has_run, is_serving, is_stuck, is_wanted
-from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.primary_nodes import volumes_with_primary
 
 SETTLE_TIME = 5.0  # seconds after a member has stopped, moved or started, in which no other member may stop
 _UP = (NodeCondition.OK, NodeCondition.DRAINING, NodeCondition.DATA_MOVING)
@@ -62,10 +68,10 @@ def health_of_members(state: ServiceState) -> list[MemberHealth]:
 
     Empty unless the service belongs to a quorum, or has a volume for each slot."""
     found: list[MemberHealth] = []
-    for service in peers_of(state.snapshot, state.service):
+    for service in services_replicating_data_of(state.snapshot, state.service):
         revision = state.snapshot.revisions[service.revision_id]
         own = state if service.id == state.service.id else ServiceState(state.snapshot, service, revision, state.now)
-        members = list(members_in(state.snapshot, service))
+        members = list(quorum_members_in_service(state.snapshot, service))
         found += (_member_health(own, member, len(members)) for member in members)
     return found
 
@@ -133,8 +139,8 @@ def _is_about_to_fail_update(state: ServiceState, member: QuorumMember, slots: i
         or state.service.stopped
     ):
         return False
-    failed = failed_task(state.service, member.tasks, state.now)
-    return failed is not None and bool(update_failure(state.service, [failed], slots))
+    failed = task_failing_update(state.service, member.tasks, state.now)
+    return failed is not None and bool(why_update_failed(state.service, [failed], slots))
 
 
 def update_failure_in_quorum(state: ServiceState, service: types.Service) -> str:
@@ -147,7 +153,7 @@ def update_failure_in_quorum(state: ServiceState, service: types.Service) -> str
         or service.spec.update.failure_action == types.FAILURE_ACTION_CONTINUE
     ):
         return ""
-    for peer in peers_of(state.snapshot, service):
+    for peer in services_replicating_data_of(state.snapshot, service):
         has_failed = (is_paused(peer) or is_rollback(peer)) and peer.update_status.cause == types.UPDATE_CAUSE_FAILURE
         at = peer.update_status.started_at if is_rollback(peer) else peer.update_status.completed_at
         if has_failed and peer.id != service.id and seconds_of(at) > seconds_of(status.started_at):

@@ -25,7 +25,7 @@ from orchestrator.core.queries.mesh_keys import cannot_encrypt
 from orchestrator.core.store import Decision, Snapshot, Update, copy_of
 
 
-def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
+def maintain_mesh(snapshot: Snapshot, now: float) -> Decision:
     """Creates, updates or removes the encrypted mesh, and rotates its keys. `now` is the wall-clock time."""
     cluster = snapshot.cluster
     if cluster is None:
@@ -50,13 +50,13 @@ def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
     return Decision(() if changed == cluster else (Update(changed),), wake_at)
 
 
-def awaited_nodes(mesh: Mesh, nodes: Iterable[Node]) -> list[Node]:
+def nodes_behind_in_key_rotation(mesh: Mesh, nodes: Iterable[Node]) -> list[Node]:
     """The live nodes that have not applied the current step of the key rotation. It waits for them without a timeout."""
     return [node for node in nodes if _takes_part_in_rotation(node) and node.description.mesh.step != mesh.step]
 
 
 def node_fields_for_mesh(node: object) -> tuple[object, ...] | None:
-    """The fields of a node that `keep_mesh` and the checks for encryption keys depend on. None if `node` is no node."""
+    """The fields of a node that `maintain_mesh` and the checks for encryption keys depend on. None if `node` is no node."""
     if not isinstance(node, Node):
         return None
     status = node.description.mesh
@@ -92,7 +92,7 @@ def _advance_rotation(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], n
     step."""
     is_steady = phase_of(mesh.step) is MeshPhase.STEADY
     is_due = not is_steady or spec.rotations != mesh.rotations or _rotation_due_at(mesh, spec) <= now
-    if not is_due or awaited_nodes(mesh, nodes):
+    if not is_due or nodes_behind_in_key_rotation(mesh, nodes):
         return
     mesh.step += 1
     mesh.stepped_at.CopyFrom(timestamp(now))

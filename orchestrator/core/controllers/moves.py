@@ -17,9 +17,9 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.expectations import ReadinessPlanner
 from orchestrator.core.controllers.rebalancing import Move, plan_moves
-from orchestrator.core.services.roles import with_role
+from orchestrator.core.services.roles import with_data_role
 from orchestrator.core.services.sole_writers import never_overlaps_tasks
-from orchestrator.core.services.update_defaults import effective_update
+from orchestrator.core.services.update_defaults import effective_update_config
 from orchestrator.core.services.upgrades import DataSettings
 from orchestrator.core.store import Create, Decision, Snapshot
 
@@ -46,7 +46,7 @@ def begin_moves(snapshot: Snapshot, moves: Iterable[Move], now: float, new_id: C
 
 def _new_task_for_move(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task:
     service = snapshot.services[move.task.service_id]
-    stop_first = effective_update(snapshot, service).order == UPDATE_ORDER_STOP_FIRST or never_overlaps_tasks(
+    stop_first = effective_update_config(snapshot, service).order == UPDATE_ORDER_STOP_FIRST or never_overlaps_tasks(
         snapshot, service
     )
     task = Task(
@@ -60,5 +60,5 @@ def _new_task_for_move(snapshot: Snapshot, move: Move, now: float, task_id: str)
         service_name=service.spec.name,
         sidecars=move.task.sidecars,
     )
-    task = with_role(snapshot, service, task)
+    task = with_data_role(snapshot, service, task)
     return DataSettings(snapshot, service).add_settings_to(ReadinessPlanner(snapshot, service).add_checks_to(task))

@@ -35,10 +35,10 @@ from orchestrator.core.controllers.service_view import NodeCondition, ServiceSta
 from orchestrator.core.queries.restarts import allows_restart
 from orchestrator.core.store.states import is_ended, is_live, is_serving
 from orchestrator.core.store.task_table import slot_key
-from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.directories import directories_pinning_task
+from orchestrator.core.volumes.primary_nodes import volumes_with_primary
 from orchestrator.core.volumes.shared_storage import shared_storage_of
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.slots import local_volume_names
 
 JOB_WAIT = 60.0  # seconds
 SILENT_NODE_WAIT = 12.0  # seconds; with the 3 s until a node is down, that is Docker's timeout
@@ -154,8 +154,12 @@ def _may_run_on_node(state: ServiceState, node: Node) -> bool:
 
 
 def _has_data_on_node(state: ServiceState, task: Task) -> bool:
-    has_volumes = any(local_volumes(state.snapshot, state.spec_with_sidecars, with_fresh=False))
-    return has_volumes or state.has_anonymous_data_in(slot_key(task)) or any(directories_of(state.snapshot, task))
+    has_volumes = any(local_volume_names(state.snapshot, state.spec_with_sidecars, with_fresh=False))
+    return (
+        has_volumes
+        or state.has_anonymous_data_in(slot_key(task))
+        or any(directories_pinning_task(state.snapshot, task))
+    )
 
 
 def _volumes_stay_on_node(state: ServiceState, task: Task) -> bool:

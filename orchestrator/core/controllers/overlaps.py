@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import UPDATE_ORDER_START_FIRST, Task, UpdateOrder
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.services.rollbacks import stack_rollback_order
-from orchestrator.core.services.update_defaults import active_update_config, must_stop_first
+from orchestrator.core.services.update_defaults import active_update_config, sidecar_forces_stop_first
 
 MAX_STOPPING = 3  # stopping tasks of one slot beside which another may start
 
@@ -59,4 +59,4 @@ def _must_run_alone(state: ServiceState) -> bool:
     """Whether two tasks of a slot must never run at the same time, whatever the update order says."""
     service = state.service
     is_exclusive = is_job(service.spec) or forms_quorum(state.snapshot, service)
-    return is_exclusive or state.never_overlaps_tasks or any(map(must_stop_first, state.sidecars))
+    return is_exclusive or state.never_overlaps_tasks or any(map(sidecar_forces_stop_first, state.sidecars))

@@ -3,13 +3,13 @@
 from swarm.v1.control_pb2 import OUTCOME_OVERTAKEN, OUTCOME_ROLLED_BACK
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, UpdateStatus
 
-from orchestrator.core.controllers.progress import RolloutProgress, measure
+from orchestrator.core.controllers.progress import RolloutProgress, measure_rollout
 from orchestrator.core.queries.update_status import is_automatic_rollback, was_rolled_back
-from orchestrator.core.services.edits import OwnChange
+from orchestrator.core.services.edits import TrackedChange
 from orchestrator.core.store import Snapshot
 
 
-def measure_own_change(snapshot: Snapshot, own: OwnChange, before: UpdateStatus, now: float) -> RolloutProgress:
+def measure_own_change(snapshot: Snapshot, own: TrackedChange, before: UpdateStatus, now: float) -> RolloutProgress:
     """Measures the progress of the change that one command or release has made to a service.
 
     If a later change has replaced this one, or it was undone, the outcome says so even if the service has converged."""
@@ -24,4 +24,4 @@ def measure_own_change(snapshot: Snapshot, own: OwnChange, before: UpdateStatus,
             )
     elif (own.settings or own.later) and was_rolled_back(service) and before.state != UPDATE_STATE_ROLLBACK_STARTED:
         before = service.update_status  # the change of another user has failed
-    return measure(snapshot, service, before, now)
+    return measure_rollout(snapshot, service, before, now)

@@ -12,11 +12,15 @@ from functools import cached_property
 from swarm.basics.clock import seconds_of
 from swarm.v1.types_pb2 import TASK_STATE_READY, UPDATE_STATE_UPDATING, Service, Task
 
-from orchestrator.core.controllers.disruption import Disruptions, serves_on_live_node
+from orchestrator.core.controllers.disruption import DisruptionBudget, serves_on_live_node
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot
 from orchestrator.core.queries.update_status import is_paused
-from orchestrator.core.services.crashes import crash_loop
-from orchestrator.core.services.update_defaults import active_update_config, parallelism, seconds_before_replacing
+from orchestrator.core.services.crashes import find_crash_loop
+from orchestrator.core.services.update_defaults import (
+    active_update_config,
+    effective_parallelism,
+    seconds_before_replacing,
+)
 from orchestrator.core.store import earliest
 from orchestrator.core.store.states import is_ended, is_healthy, needs_old_address
 
@@ -55,8 +59,8 @@ class HandoverLimiter:
     _settling: list[float] = field(default_factory=list)  # when the delay after each earlier replacement ends
 
     @cached_property
-    def disruptions(self) -> Disruptions:
-        return Disruptions(self.state, self.state.keys, self.state.idle)
+    def disruptions(self) -> DisruptionBudget:
+        return DisruptionBudget(self.state, self.state.keys, self.state.idle)
 
     def try_hand_over(self, old: Task, new: Task) -> bool:
         """Returns whether `old` may stop now, so that `new` can start. If so, later calls treat the slot as in handover.
@@ -76,7 +80,7 @@ class HandoverLimiter:
             if self.state.crash_watch_ends_at and serves_on_live_node(self.state, old):
                 self.next_at = self.state.crash_watch_ends_at
                 return False
-            busy, most = self._between + len(self._settling), parallelism(config, slots)
+            busy, most = self._between + len(self._settling), effective_parallelism(config, slots)
         else:
             busy, most = self._between, max(1, slots - 1)
         if serves_on_live_node(self.state, old) and (busy >= most or not self.disruptions.try_stop_task(old)):
@@ -95,7 +99,7 @@ class HandoverLimiter:
         if slot.older or is_ended(newest) or not may_start or is_healthy(newest):
             return False
         own = [task for task in slot.tasks if task.revision_id == newest.revision_id]
-        is_looping = crash_loop(self.state.service, own, self.state.now) is not None
+        is_looping = find_crash_loop(self.state.service, own, self.state.now) is not None
         return not is_looping and self.state.node_condition(newest) is NodeCondition.OK
 
     def _delay_ends_at(self, slot: Slot) -> float:

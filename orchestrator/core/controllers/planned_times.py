@@ -17,12 +17,12 @@ MAX_PERIODS = 8
 def next_planned_time(service: Service, after: float) -> float | None:
     """The first time of the job's cron schedule after `after` for which the job has not run yet."""
     planned = _next_cron_time(service, after)
-    while planned is not None and (until := ran_until(service, planned)):
+    while planned is not None and (until := end_of_recorded_period(service, planned)):
         planned = _next_cron_time(service, until)
     return planned
 
 
-def ran_until(service: Service, planned: float) -> float:
+def end_of_recorded_period(service: Service, planned: float) -> float:
     """The end of the recorded period of past runs that contains `planned`. 0 if the job has not run for that time."""
     single = [(at, at) for run in service.runs if (at := seconds_of(run.planned_at))]  # stored periods may lack them
     return max(

@@ -11,7 +11,7 @@ from orchestrator.core.controllers.service_view import ServiceView
 from orchestrator.core.store import Create, SetDesiredState, Snapshot
 
 
-class Preview(NamedTuple):
+class ChangePreview(NamedTuple):
     """The tasks that a change of a service would replace and remove, and how many it would add."""
 
     replaced: list[Task]
@@ -19,7 +19,7 @@ class Preview(NamedTuple):
     added: int
 
 
-def preview(snapshot: Snapshot, service_id: str, now: float) -> Preview:
+def preview_service_change(snapshot: Snapshot, service_id: str, now: float) -> ChangePreview:
     """Which tasks a change of the service would replace, remove and add.
 
     `snapshot` already contains the change. `now` is the wall-clock time."""
@@ -37,7 +37,7 @@ def preview(snapshot: Snapshot, service_id: str, now: float) -> Preview:
         kept = {slot.key for slot in stay}
         stopped |= {slot.newest.id for slot in slots if slot.current and not slot.is_canary and slot.key not in kept}
         added = sum(task.canary for task in created) + mode.desired_task_count(snapshot, service) - len(stay)
-    return Preview(
+    return ChangePreview(
         replaced=[slot.newest for slot in stay if mode.updates_slots and view.is_outdated(slot.newest)],
         removed=[slot.newest for slot in slots if slot.current and slot.newest.id in stopped],
         added=added,

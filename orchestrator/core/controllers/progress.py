@@ -58,15 +58,15 @@ from orchestrator.core.controllers.runs import has_last_run_timed_out
 from orchestrator.core.controllers.service_view import ServiceState, Slot
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason, why_slot_has_two_tasks
 from orchestrator.core.controllers.updates import update_failure_in_slots
-from orchestrator.core.queries.closed_ports import has_closed_port
-from orchestrator.core.queries.pods import main_of, pod_of
+from orchestrator.core.queries.closed_ports import has_route_to_closed_port
+from orchestrator.core.queries.pods import main_service_of, pod_of
 from orchestrator.core.queries.restarts import exited_by_itself, restart_at
-from orchestrator.core.queries.stopping_tasks import describe_deadline, is_slow_to_stop
+from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, is_slow_to_stop
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services import alert_watch
-from orchestrator.core.services.site_watch import why_watched
+from orchestrator.core.services.site_watch import describe_site_watch
 from orchestrator.core.services.update_defaults import is_urgent_rollback, monitor_period
-from orchestrator.core.services.verdicts import start_failure
+from orchestrator.core.services.verdicts import why_service_cannot_start
 from orchestrator.core.services.watching import WHY_WATCHED
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended, is_healthy, is_live, is_unplaceable, is_wanted
@@ -81,7 +81,7 @@ _FAILED_UPDATES = {
 }
 
 
-class Counts(NamedTuple):
+class ServiceTaskCounts(NamedTuple):
     """Numbers of tasks of a service. `running` and `healthy` leave out tasks on lost nodes."""
 
     desired: int
@@ -101,7 +101,7 @@ class Counts(NamedTuple):
         return max(0, self.expected - max(self.left, self.running))
 
 
-class TaskCounts:
+class TaskCounter:
     """Counts the tasks of services in one snapshot. This is quick, because the store maintains the numbers."""
 
     def __init__(self, snapshot: Snapshot) -> None:
@@ -112,11 +112,11 @@ class TaskCounts:
                 self._lost[task.service_id, "running"] += task.status.state == TASK_STATE_RUNNING
                 self._lost[task.service_id, "healthy"] += is_healthy(task)
 
-    def of(self, service: Service) -> Counts:
+    def of(self, service: Service) -> ServiceTaskCounts:
         running, healthy = self._snapshot.tasks.count_running_and_healthy(service.id)
         canary = self.canary_tasks(service)
         running, healthy = running - len(canary), healthy - sum(map(is_healthy, canary))
-        return Counts(
+        return ServiceTaskCounts(
             desired=0 if service.removing else mode_of(service).desired_task_count(self._snapshot, service),
             running=running - self._lost[service.id, "running"],
             healthy=healthy - self._lost[service.id, "healthy"],
@@ -184,7 +184,7 @@ class RolloutProgress:
     unjudged: str = ""  # says that release conditions could not judge the change
 
 
-def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> RolloutProgress:
+def measure_rollout(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> RolloutProgress:
     """Measures the progress of a service and the outcome of its last change.
 
     `before` is the service's update status right after the change. `now` is the wall-clock time.
@@ -212,7 +212,7 @@ def _measure_service(snapshot: Snapshot, service: Service, before: UpdateStatus,
         return RolloutProgress(
             OUTCOME_CONVERGED, f"service {service.spec.name} {_describe_next_run(snapshot, service, now)}"
         )
-    main = main_of(snapshot, service.id)
+    main = main_service_of(snapshot, service.id)
     in_rollback = before.state == UPDATE_STATE_ROLLBACK_STARTED
     if main is not None or any(is_unplaceable(slot.newest) for slot in slots):
         progress.vacant = _tasks_of_vacant_slots(snapshot, main or service, now, in_rollback=in_rollback)
@@ -238,7 +238,7 @@ def _measure_service(snapshot: Snapshot, service: Service, before: UpdateStatus,
             _monitor_seconds_left(service, monitored, now), (state.crash_watch_ends_at or now) - now
         )
     if not service.HasField("canary") and service.update_status.alert_watch != before.alert_watch:
-        progress.unjudged = alert_watch.why_unjudged(service)
+        progress.unjudged = alert_watch.why_alerts_were_not_checked(service)
     progress.outcome, progress.message = _outcome_and_message(state, slots, progress, before, now)
     if not progress.outcome and (old := _awaited_stopping_task(state, all_slots, lacks_slots=len(slots) < desired)):
         progress.stopping_task_id = old.id
@@ -269,7 +269,8 @@ def _waits_for_stopping_tasks(state: ServiceState, slot: Slot, lacks_slots: bool
 
 def _describe_wait_for_stopping_task(snapshot: Snapshot, old: Task, now: float) -> str:
     name, node = task_name(old.service_name, old.slot, old.node_id), snapshot.nodes.name_of(old.node_id)
-    return f"waiting until the old task of {name} on {node} has finished its work ({describe_deadline(snapshot, old, now)})"
+    deadline = describe_stop_deadline(snapshot, old, now)
+    return f"waiting until the old task of {name} on {node} has finished its work ({deadline})"
 
 
 def _outcome_and_message(
@@ -287,7 +288,7 @@ def _outcome_and_message(
     if state.crash_watch_ends_at:
         return outcome, f"the new version {WHY_WATCHED}"
     reason = stall_reason(state.snapshot, state.service, now) or _describe_replacement(state, slots)
-    watched = why_watched(state.service) or alert_watch.why_watched(state.snapshot, state.service)
+    watched = describe_site_watch(state.service) or alert_watch.describe_alert_watch(state.snapshot, state.service)
     return outcome, reason or watched or _describe_missing_node(state)
 
 
@@ -325,16 +326,16 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
     if (
         failure := service.canary.failure
         or update_failure_in_slots(state, slots, len(slots))
-        or alert_watch.watch_of(service).verdict.failure
+        or alert_watch.alert_watch_of(service).verdict.failure
     ):
         if service.canary.failure:  # otherwise the next round applies the failure action
             progress.outcome, progress.message = OUTCOME_PAUSED, f"the canary of service {name} is paused: {failure}"
     elif failure := _failure_reason(state, progress):
         progress.outcome, progress.message = OUTCOME_FAILED, f"the canary of service {name} does not run: {failure}"
-    elif progress.stable_in == 0 and alert_watch.awaited_conditions(snapshot, service):
-        progress.message = alert_watch.why_watched(snapshot, service)
+    elif progress.stable_in == 0 and alert_watch.alerts_that_can_fail_update(snapshot, service):
+        progress.message = alert_watch.describe_alert_watch(snapshot, service)
     elif progress.stable_in == 0:
-        remarks = filter(None, (f"the canary of service {name} runs", alert_watch.why_unjudged(service)))
+        remarks = filter(None, (f"the canary of service {name} runs", alert_watch.why_alerts_were_not_checked(service)))
         progress.outcome, progress.message = OUTCOME_CONVERGED, ": ".join(remarks)
     else:
         progress.message = stall_reason(snapshot, service, now)
@@ -460,7 +461,7 @@ def describe_closed_port(service: Service, tasks: Sequence[Task]) -> str:
     """Describes the first task that became RUNNING although the port of its route was closed. Empty if there is
     none."""
     for task in tasks:
-        if has_closed_port(service, task):
+        if has_route_to_closed_port(service, task):
             problem = task.status.route_problem or task.status.message.rpartition(STARTED_ALTHOUGH)[2]
             return f"when {task_name(task.service_name, task.slot, task.node_id)} started: {problem}"
     return ""
@@ -481,4 +482,4 @@ def _failure_reason(state: ServiceState, progress: RolloutProgress) -> str:
         if not state.is_outdated(task)
         or (is_paused(state.service) and is_ended(task))  # otherwise the update replaces it
     ]
-    return start_failure(state.snapshot, state.service, pending, [] if progress.pending else progress.failed)
+    return why_service_cannot_start(state.snapshot, state.service, pending, [] if progress.pending else progress.failed)

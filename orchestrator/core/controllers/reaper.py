@@ -19,15 +19,15 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_ASSIGNED, TASK_STATE_
 from orchestrator.core.queries.roles import may_keep_data
 from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.queries.update_status import IN_PROGRESS
-from orchestrator.core.services.databases import may_have_written, was_ready
+from orchestrator.core.services.databases import may_have_changed_data, was_task_ready
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.store import Change, Decision, Remove, SetDesiredState, Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.core.store.task_table import SlotKey
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.directories import is_pinning_directory
-from orchestrator.core.volumes.slot_data import data_of
-from orchestrator.core.volumes.slots import volumes_of
+from orchestrator.core.volumes.slot_data import data_of_slot
+from orchestrator.core.volumes.slots import volume_locations_of_slot
 
 DEFAULT_HISTORY = 5  # finished tasks kept for each slot
 
@@ -41,7 +41,7 @@ def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | 
     if service is None or service.removing:
         return Decision(tuple(_remove_service(snapshot, service_id, service, chain.from_iterable(slots))))
     changes: list[Change] = []
-    is_idle = not snapshot.tasks.any_wanted(service_id)
+    is_idle = not snapshot.tasks.has_wanted_task(service_id)
     history = [tasks for tasks in slots if len(tasks) > 1 or not is_wanted(tasks[0])]
     for tasks in sorted(history, key=lambda tasks: tasks[0].id):
         old = _removable_tasks(snapshot, service, tasks, is_idle=is_idle)
@@ -51,12 +51,12 @@ def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | 
     referenced |= {service.canary.revision_id, service.previous_spec.revision_id}
     revisions = sorted(snapshot.revisions.of_service(service_id), key=lambda revision: revision.number)
     for revision in revisions[:-KEPT_REVISIONS]:
-        if revision.id not in referenced and not snapshot.tasks.any_of_revision(revision.id):
+        if revision.id not in referenced and not snapshot.tasks.has_task_of_revision(revision.id):
             changes.append(Remove(kinds.REVISION, revision.id))
     return Decision(tuple(changes))
 
 
-def reap_versions(snapshot: Snapshot) -> list[Change]:
+def reap_secrets_and_configs(snapshot: Snapshot) -> list[Change]:
     """Removes old versions of secrets and configs that no revision or route refers to."""
     old = [
         (kind, obj.id)
@@ -113,9 +113,9 @@ def _tasks_beyond_history_limit(
     needed = [_last_matching_task(history, has_run)]
     if may_keep_data(snapshot, service):
         needed += (
-            _last_matching_task(tasks, lambda task: was_ready(task, service.spec)),
-            _last_matching_task(history, may_have_written),
-            _last_matching_task(history, lambda task: may_have_written(task) and not task.status.has_only_added),
+            _last_matching_task(tasks, lambda task: was_task_ready(task, service.spec)),
+            _last_matching_task(history, may_have_changed_data),
+            _last_matching_task(history, lambda task: may_have_changed_data(task) and not task.status.has_only_added),
             _last_matching_task(tasks, lambda task: task.upgrade.HasField("snapshot_at")),
         )
     needed_ids = {task.id for task in needed if task is not None}
@@ -130,11 +130,11 @@ def _ids_of_tasks_locating_data(snapshot: Snapshot, service: Service, task: Task
     """The ids of the tasks that show where the data of this task's slot is."""
     if task.run:
         return set()
-    others = (each for each in data_of(snapshot, task) if is_pinning_directory(service, each))
-    found = (*volumes_of(snapshot, task, service.spec.task), *others)
+    others = (each for each in data_of_slot(snapshot, task) if is_pinning_directory(service, each))
+    found = (*volume_locations_of_slot(snapshot, task, service.spec.task), *others)
     holders = {
         each.holder.id
-        for each in anonymous.inherited_by_task(snapshot, task)
+        for each in anonymous.anonymous_volumes_inherited_by(snapshot, task)
         if _is_needed_to_locate_volume(snapshot, each)
     }
     return holders | {each.task_id for each in found if not each.hostname}

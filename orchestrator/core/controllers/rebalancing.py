@@ -35,16 +35,16 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.disruption import has_serving_task
 from orchestrator.core.controllers.majority import blocking_members, health_of_members
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.controllers.separation import plan_separations
+from orchestrator.core.controllers.separation import plan_quorum_member_moves
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.lookup import name_of_task
-from orchestrator.core.queries.node_filters import Demand, Refusals, full_demand
-from orchestrator.core.queries.quorums import forms_quorum, peers_of
+from orchestrator.core.queries.node_filters import NodeRequirements, Refusals, all_node_requirements
+from orchestrator.core.queries.quorums import forms_quorum, services_replicating_data_of
 from orchestrator.core.queries.tallies import NodeTally, tally_node
 from orchestrator.core.queries.volumes import mount_holds_data
-from orchestrator.core.scheduler.members import destination_of
+from orchestrator.core.scheduler.members import destination_node_of
 from orchestrator.core.scheduler.spread import BranchKey, branches_of
-from orchestrator.core.services.update_defaults import parallelism, parallelism_advice
+from orchestrator.core.services.update_defaults import effective_parallelism, parallelism_advice
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_healthy, is_live
 
@@ -140,7 +140,7 @@ def _quorums_to_spread(
     unfinished update are omitted."""
     groups: dict[str, list[Service]] = {}
     for service in services:
-        peers = peers_of(snapshot, service)
+        peers = services_replicating_data_of(snapshot, service)
         if (
             peers
             and (forms_quorum(snapshot, service) or service.id in with_volumes)
@@ -162,10 +162,10 @@ def _plan_quorum_spread(
     member_health = health_of_members(state)
     members = [each.member for each in member_health]
     allowed = {each.id for each in group if each.id in with_volumes or not keeps_data(each.spec.task)}
-    is_moving = any(each.is_healthy and destination_of(snapshot, each) != each.node_id for each in members)
+    is_moving = any(each.is_healthy and destination_node_of(snapshot, each) != each.node_id for each in members)
     plan.under_way |= is_moving
     movable = [each for each in members if each.service.id in allowed]
-    for number, found in enumerate(plan_separations(snapshot, members, movable, now)):
+    for number, found in enumerate(plan_quorum_member_moves(snapshot, members, movable, now)):
         needed = blocking_members(member_health, [found.member.id])
         may_begin = not (number or is_moving or needed)
         (plan.begin if may_begin else plan.later).append(Move(found.task, found.node_id, found.has_volumes))
@@ -185,7 +185,7 @@ class _MovableService:
     """A service whose tasks may move, and the nodes that may run them."""
 
     service: Service
-    demand: Demand
+    demand: NodeRequirements
     preferences: Sequence[str]
     tallies: dict[str, NodeTally]
     targets: list[NodeTally]
@@ -214,7 +214,7 @@ class _MovableService:
         slots = [slot for slot in state.slots() if slot.current]
         if any(state.is_outdated(slot.newest) for slot in slots):
             return None
-        demand = full_demand(snapshot, service.id, spec)
+        demand = all_node_requirements(snapshot, service.id, spec)
         failed = _recent_failures_by_node(snapshot, service, now)
         by_node: dict[str, list[Task]] = {}
         for slot in slots:
@@ -229,11 +229,11 @@ class _MovableService:
             [
                 found
                 for node_id, found in sorted(tallies.items())
-                if not failed[node_id] and demand.static_refusal(found.node, Refusals()) is None
+                if not failed[node_id] and demand.why_node_is_unsuitable(found.node, Refusals()) is None
             ],
             by_node,
             sum(bool(slot.older) for slot in slots),
-            parallelism(service.spec.update, len(slots)) - unsettled,
+            effective_parallelism(service.spec.update, len(slots)) - unsettled,
             [slot.newest for slot in slots if not has_serving_task(state, slot)],
         )
 
@@ -255,7 +255,7 @@ class _MovableService:
                 change = self._change_of_balance(branches, self.tallies[source], target)
                 helps = change[:-1] < even[:-1] if own else change < even
                 better = helps and (found is None or (change, source, target.node.id) < found)
-                if better and self.demand.dynamic_refusal(target, tasks[-1], Refusals()) is None:
+                if better and self.demand.why_node_has_no_room(target, tasks[-1], Refusals()) is None:
                     found = change, source, target.node.id
         return None if found is None else Move(self.tasks[found[1]][-1], found[2])
 
@@ -265,7 +265,7 @@ class _MovableService:
             return None
         branches, source = self._tasks_per_branch(), self.tallies[task.node_id]
         others = (each for each in self.targets if each is not source)
-        able = (each for each in others if self.demand.dynamic_refusal(each, task, Refusals()) is None)
+        able = (each for each in others if self.demand.why_node_has_no_room(each, task, Refusals()) is None)
         best = min(
             able,
             key=lambda each: (self._should_avoid_node(each), self._change_of_balance(branches, source, each)),

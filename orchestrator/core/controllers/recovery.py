@@ -40,7 +40,7 @@ def recovered_from_restarts_at(snapshot: Snapshot, services: Iterable[Service], 
     return max((_recovered_from_downtime_at(snapshot, service, watched_since) for service in services), default=0.0)
 
 
-def serving_nodes(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]:
+def nodes_with_serving_tasks(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]:
     """The nodes with serving tasks of these services. Their failure would look like a bad version until it is
     noticed."""
     ids = {task.node_id for service in services for task in snapshot.tasks.of_service(service.id) if is_serving(task)}

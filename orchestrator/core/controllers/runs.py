@@ -47,7 +47,7 @@ from orchestrator.core.store.states import is_ended
 MAX_CONCURRENT_RUNS = 20  # keeps a job that never ends from filling the cluster
 
 
-class Runs(NamedTuple):
+class UpdatedJob(NamedTuple):
     """A copy of a job's service with updated runs, and the wall-clock time at which to check them again."""
 
     service: Service
@@ -58,13 +58,13 @@ def last_run(service: Service) -> JobRun | None:
     return service.runs[-1] if service.runs else None
 
 
-def is_scheduled(service: Service) -> bool:
+def has_cron_schedule(service: Service) -> bool:
     return bool(service.spec.schedule.cron)
 
 
-def running_task(snapshot: Snapshot, service: Service) -> Task | None:
+def active_job_task(snapshot: Snapshot, service: Service) -> Task | None:
     """A task of an unscheduled job, such as a migration, that is active on a node that is up. It may be stopping."""
-    if not service.runs or is_scheduled(service) or service.spec.task.HasField("one_off"):
+    if not service.runs or has_cron_schedule(service) or service.spec.task.HasField("one_off"):
         return None
     for task in snapshot.tasks.of_service(service.id):
         node = snapshot.nodes.get(task.node_id)
@@ -79,7 +79,7 @@ def open_runs(service: Service) -> list[JobRun]:
 
     A job without a schedule keeps its last run open. That run continues if the job gets more replicas or the swarm more
     nodes."""
-    last = 0 if is_scheduled(service) or not service.runs or service.runs[-1].skipped else service.runs[-1].number
+    last = 0 if has_cron_schedule(service) or not service.runs or service.runs[-1].skipped else service.runs[-1].number
     return [run for run in service.runs if not run.replaced and (run.number == last or not run.HasField("ended_at"))]
 
 
@@ -88,7 +88,7 @@ def is_run_requested(state: ServiceState) -> bool:
 
     Users do this by creating or changing a job. For a scheduled job they use `--force`."""
     last = last_run(state.service)
-    if is_scheduled(state.service):
+    if has_cron_schedule(state.service):
         ran = state.snapshot.revisions.get(last.revision_id) if last is not None else None
         return state.service.spec.task.force_update != (ran.spec.task.force_update if ran is not None else 0)
     return last is None or state.is_revision_outdated(last.revision_id)
@@ -99,13 +99,13 @@ def skip_run(snapshot: Snapshot, service: Service, now: float) -> None:
 
     Does nothing if the job has a schedule, or if its last run had this spec."""
     ran = _revision_of_last_run(snapshot, service)
-    if not is_scheduled(service) and (ran is None or ran.spec.task != service.spec.task):
+    if not has_cron_schedule(service) and (ran is None or ran.spec.task != service.spec.task):
         _start_run(now, service, None, replaces=True)
         service.runs[-1].skipped = True
         service.runs[-1].ended_at.CopyFrom(timestamp(now))
 
 
-def is_skipped(snapshot: Snapshot, service: Service) -> bool:
+def is_last_run_skipped(snapshot: Snapshot, service: Service) -> bool:
     """Whether the job's last run was skipped, and its spec has not changed since.
 
     A new version of a secret is no such change, because it starts no run."""
@@ -121,7 +121,7 @@ def _revision_of_last_run(snapshot: Snapshot, service: Service) -> ServiceRevisi
     return snapshot.revisions.get(service.runs[-1].revision_id) if service.runs else None
 
 
-def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> Runs:
+def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> UpdatedJob:
     """Records which runs of a job have ended, and starts at most one new run. The next round starts further ones.
 
     `ended` maps the number of each open run whose tasks are done to whether all of them completed. `keep` is the number
@@ -142,14 +142,14 @@ def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> R
     wake_at = None
     if is_run_requested(state):
         _start_run(state.now, service, None, replaces=service.spec.schedule.concurrency != CONCURRENCY_POLICY_ALLOW)
-    elif is_scheduled(service) and not is_isolated(state.snapshot.cluster):
+    elif has_cron_schedule(service) and not is_isolated(state.snapshot.cluster):
         wake_at = _follow_schedule(state, service)
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:  # no running task changes
         end_rollback(service, state.now)
     over = [run for run in service.runs if run.HasField("ended_at") and run.number != service.runs[-1].number]
     for run in over[: max(0, len(over) + 1 - keep)]:
         service.runs.remove(run)
-    return Runs(service, earliest([wake_at, *(_run_deadline(service, run) for run in service.runs)]))
+    return UpdatedJob(service, earliest([wake_at, *(_run_deadline(service, run) for run in service.runs)]))
 
 
 def _run_deadline(service: Service, run: JobRun) -> float | None:

@@ -85,7 +85,7 @@ def services_in_same_rollout(snapshot: Snapshot, service: Service) -> list[Servi
     return pod if any(map(_is_updating, pod)) else []
 
 
-def make_room(snapshot: Snapshot, service: Service) -> list[Change]:
+def scale_down_for_update(snapshot: Snapshot, service: Service) -> list[Change]:
     """Lowers the count of an autoscaled service if its extra replicas block a release or an update.
 
     Drops the replicas that fit no node, because the release would wait for them. Otherwise drops one replica if a
@@ -126,7 +126,7 @@ def _do_tasks_block_placement(snapshot: Snapshot, tasks: Sequence[Task], other: 
     return False
 
 
-def measured_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
+def tasks_to_measure(snapshot: Snapshot, service: Service) -> list[Task]:
     return [task for task in snapshot.tasks_except_on_silent_nodes(service.id) if is_serving(task) and not task.canary]
 
 
@@ -147,7 +147,7 @@ def _replicas_needed_by_target(
     snapshot: Snapshot, service: Service, load: Load, now: float
 ) -> Iterator[tuple[float, bool, str]]:
     """Yields one tuple for each autoscaling target: the tasks needed, whether all metrics are there, and the reason."""
-    settings, tasks = service.spec.autoscale, measured_tasks(snapshot, service)
+    settings, tasks = service.spec.autoscale, tasks_to_measure(snapshot, service)
     if target := settings.nano_cpus / 1e9:
         known = [task for task in tasks if task.id in load.cpus]
         warm = (task for task in known if now - seconds_of(task.status.recorded_at) >= WARM_UP)

@@ -16,17 +16,17 @@ from swarm.specs.templates import is_for_slot
 from swarm.v1.types_pb2 import Node, Task
 
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.queries.node_filters import Refusals, full_demand
+from orchestrator.core.queries.node_filters import Refusals, all_node_requirements
 from orchestrator.core.queries.quorums import QuorumMember
 from orchestrator.core.queries.tallies import tally_node
-from orchestrator.core.scheduler.members import QuorumMemberCounts, destination_of
+from orchestrator.core.scheduler.members import QuorumMemberCounts, destination_node_of
 from orchestrator.core.scheduler.spread import nodes_with_repeated_failures
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.companions import linked_services
-from orchestrator.core.volumes.copies import can_receive
-from orchestrator.core.volumes.directories import directories_of
+from orchestrator.core.volumes.companions import services_sharing_volumes
+from orchestrator.core.volumes.copies import can_receive_volume
+from orchestrator.core.volumes.directories import directories_pinning_task
 from orchestrator.core.volumes.slot_data import placeholder_task
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.slots import local_volume_names
 
 
 class QuorumMemberMove(NamedTuple):
@@ -36,13 +36,13 @@ class QuorumMemberMove(NamedTuple):
     has_volumes: bool
 
 
-def plan_separations(
+def plan_quorum_member_moves(
     snapshot: Snapshot, members: Sequence[QuorumMember], movable: Sequence[QuorumMember], now: float
 ) -> Iterator[QuorumMemberMove]:
     """Yields the moves that spread the members of a quorum over nodes and zones, in the order in which to make them.
 
     Each of the `movable` members moves at most once. `now` is the wall-clock time."""
-    places = {each.id: destination_of(snapshot, each) for each in members}
+    places = {each.id: destination_node_of(snapshot, each) for each in members}
     peers = {each.service.id for each in members}
     left = [each for each in movable if each.node_id == places[each.id] and _can_member_move(snapshot, each, peers)]
     while True:
@@ -69,7 +69,7 @@ def plan_separations(
 
 
 def _local_volume_names(snapshot: Snapshot, member: QuorumMember) -> list[str]:
-    return list(local_volumes(snapshot, member.service.spec.task, with_fresh=False))
+    return list(local_volume_names(snapshot, member.service.spec.task, with_fresh=False))
 
 
 def _can_member_move(snapshot: Snapshot, member: QuorumMember, peers: set[str]) -> bool:
@@ -79,16 +79,21 @@ def _can_member_move(snapshot: Snapshot, member: QuorumMember, peers: set[str]) 
     service, volumes = member.service, _local_volume_names(snapshot, member)
     if not member.is_healthy or not mode_of(service).may_move or partner_of(service.spec.task):
         return False
-    if any(directories_of(snapshot, placeholder_task(service, member.slot))):
+    if any(directories_pinning_task(snapshot, placeholder_task(service, member.slot))):
         return False
     if not volumes:
         return all(each.read_only or not holds_data(each) for each in service.spec.task.container.mounts)
     is_shared = current_replicas(service) > 1 and not all(map(is_for_slot, volumes))
-    return not is_shared and len(peers.intersection(each.id for each in linked_services(snapshot, service))) <= 1
+    return (
+        not is_shared and len(peers.intersection(each.id for each in services_sharing_volumes(snapshot, service))) <= 1
+    )
 
 
 def _member_fits_node(snapshot: Snapshot, member: QuorumMember, node: Node) -> bool:
-    demand, task = full_demand(snapshot, member.service.id, member.service.spec.task), member.serving or Task()
-    if not can_receive(node) or demand.static_refusal(node, Refusals()):
+    demand, task = (
+        all_node_requirements(snapshot, member.service.id, member.service.spec.task),
+        member.serving or Task(),
+    )
+    if not can_receive_volume(node) or demand.why_node_is_unsuitable(node, Refusals()):
         return False
-    return demand.dynamic_refusal(tally_node(snapshot, node), task, Refusals()) is None
+    return demand.why_node_has_no_room(tally_node(snapshot, node), task, Refusals()) is None

@@ -39,12 +39,12 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.expectations import ReadinessPlanner
 from orchestrator.core.controllers.losses import ReplacementBudget
-from orchestrator.core.queries.node_filters import full_demand
+from orchestrator.core.queries.node_filters import all_node_requirements
 from orchestrator.core.queries.pods import (
     is_update_held,
-    listed_sidecars,
     merged_pod_revision,
-    next_sidecars,
+    next_sidecar_revision_ids,
+    sidecar_revisions_of,
     sidecars_of,
 )
 from orchestrator.core.queries.priority import has_low_priority
@@ -52,18 +52,18 @@ from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.queries.task_networks import is_ingress, needs_ingress
 from orchestrator.core.services import sole_writers
 from orchestrator.core.services.revisions import differs_only_in_constraints, may_stay_on_node, requires_new_tasks
-from orchestrator.core.services.roles import with_role
-from orchestrator.core.services.update_defaults import default_order
+from orchestrator.core.services.roles import with_data_role
+from orchestrator.core.services.update_defaults import default_update_order
 from orchestrator.core.services.upgrades import DataSettings
-from orchestrator.core.services.watching import watched_until
+from orchestrator.core.services.watching import worker_watched_until
 from orchestrator.core.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.core.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import conflict_on
-from orchestrator.core.volumes.homes import has_slot_volumes, stops_service, volumes_with_primary
-from orchestrator.core.volumes.shared_storage import holds_up_successor
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.primary_nodes import has_slot_volumes, must_stop_service, volumes_with_primary
+from orchestrator.core.volumes.shared_storage import blocks_next_task
+from orchestrator.core.volumes.slots import local_volume_names
 
 
 class NodeCondition(enum.Enum):
@@ -116,7 +116,7 @@ class ServiceState:
 
     @cached_property
     def default_order(self) -> UpdateOrder.ValueType:
-        return default_order(self.snapshot, self.service)
+        return default_update_order(self.snapshot, self.service)
 
     @cached_property
     def is_sole_writer(self) -> bool:
@@ -131,7 +131,7 @@ class ServiceState:
         """The wall-clock time until which an update waits to see whether its first new task crashes, or None.
 
         This applies to tasks with neither a port nor a health check."""
-        return watched_until(self.snapshot, self.service, self.now)
+        return worker_watched_until(self.snapshot, self.service, self.now)
 
     @cached_property
     def sidecars(self) -> Sequence[Service]:
@@ -152,7 +152,7 @@ class ServiceState:
 
     @cached_property
     def constraints(self) -> Sequence[Constraint]:
-        return full_demand(self.snapshot, self.service.id, self.spec_with_sidecars).constraints
+        return all_node_requirements(self.snapshot, self.service.id, self.spec_with_sidecars).constraints
 
     @cached_property
     def _host_ports(self) -> list[PortConfig]:
@@ -189,19 +189,21 @@ class ServiceState:
     @cached_property
     def anonymous_data_path(self) -> str:
         """The path at which the service's tasks write to an anonymous volume. Empty if they do not."""
-        return anonymous.written_path(self.snapshot, self.service)
+        return anonymous.path_with_inherited_data(self.snapshot, self.service)
 
     def why_stop_first(self, key: SlotKey) -> str:
         """Why the slot's old task must stop before the next one starts.
 
         Empty unless the next task may have to inherit an anonymous volume. The slot's own tasks are checked first,
         because their statuses show a write before the nodes' reports do."""
-        own = (each.volume.target for each in anonymous.required_by_slot(self.snapshot, self.service, key))
+        own = (
+            each.volume.target for each in anonymous.anonymous_volumes_pinning_slot(self.snapshot, self.service, key)
+        )
         path = next(own, "") or self.anonymous_data_path
         return path and f"the new task takes over the anonymous volume at {path}"
 
     def has_anonymous_data_in(self, key: SlotKey) -> bool:
-        return bool(anonymous.required_by_slot(self.snapshot, self.service, key))
+        return bool(anonymous.anonymous_volumes_pinning_slot(self.snapshot, self.service, key))
 
     @cached_property
     def _has_slot_volumes(self) -> bool:
@@ -215,7 +217,7 @@ class ServiceState:
             return {}
         primaries = [volume.home for volume in volumes_with_primary(self.snapshot, spec, self.service.spec.name, slot)]
         leaving = {primary.node_id: False for primary in primaries if primary.next_node_id}
-        return leaving | {primary.node_id: True for primary in primaries if stops_service(primary, self.service.id)}
+        return leaving | {primary.node_id: True for primary in primaries if must_stop_service(primary, self.service.id)}
 
     def node_condition(self, task: Task) -> NodeCondition:
         key = task.node_id, task.slot if self._has_slot_volumes else 0
@@ -255,7 +257,7 @@ class ServiceState:
         )
         if revision is None or not revision.spec.task.container.mounts:
             return False
-        for source in local_volumes(self.snapshot, revision.spec.task, with_fresh=False):
+        for source in local_volume_names(self.snapshot, revision.spec.task, with_fresh=False):
             name = in_slot(source, task.service_name, task.slot)
             conflict = conflict_on(self.snapshot, name, self.snapshot.nodes[task.node_id]) if task.node_id else None
             if conflict is not None and conflict.chosen is not None and conflict.stops_tasks:
@@ -296,7 +298,7 @@ class ServiceState:
         """Whether the slot's next task must wait until this task's node returns or is removed.
 
         That applies if this task may still write to shared storage that allows only one writer."""
-        return holds_up_successor(self.snapshot, task) and self.is_sole_writer
+        return blocks_next_task(self.snapshot, task) and self.is_sole_writer
 
     @cached_property
     def writes_to_shared_storage(self) -> bool:
@@ -305,7 +307,7 @@ class ServiceState:
         That is any source other than a local volume. It includes a bind mount, because its directory may be on a file
         server."""
         local, mounts = (
-            set(local_volumes(self.snapshot, self.spec_with_sidecars)),
+            set(local_volume_names(self.snapshot, self.spec_with_sidecars)),
             self.spec_with_sidecars.container.mounts,
         )
         return any(mount.source and not mount.read_only and mount.source not in local for mount in mounts)
@@ -362,7 +364,7 @@ class ServiceState:
         """The ids of the sidecar services that have an old spec in the task's pod."""
         if not task.sidecars:
             return []
-        listed, revisions = listed_sidecars(self.snapshot, task), self.snapshot.revisions
+        listed, revisions = sidecar_revisions_of(self.snapshot, task), self.snapshot.revisions
         changed = (each for each in self.sidecars if each.id in listed and listed[each.id].id != each.revision_id)
         return [
             each.id
@@ -423,7 +425,7 @@ class ServiceView(ServiceState):
         if self.sidecars:
             earlier = () if opens_slot else reversed(self.snapshot.tasks.in_slot(self.service.id, key))
             old = next((each for each in earlier if revision_id in ("", each.revision_id)), None)
-            task.sidecars[:] = next_sidecars(self.snapshot, self.service.id, old, is_update=not revision_id)
+            task.sidecars[:] = next_sidecar_revision_ids(self.snapshot, self.service.id, old, is_update=not revision_id)
         return Create(self._data_settings.add_settings_to(self._readiness_planner.add_checks_to(task)))
 
     @cached_property
@@ -439,8 +441,8 @@ class ServiceView(ServiceState):
         service, status = self.service, TaskStatus(state=TASK_STATE_NEW, at=timestamp(self.now))
         task = Task(service_id=service.id, service_name=service.spec.name, revision_id=self.revision.id, status=status)
         task.canary = self.is_canary
-        task.is_interchangeable = anonymous.are_interchangeable(self.snapshot, service)
-        return with_role(self.snapshot, service, task)
+        task.is_interchangeable = anonymous.are_replicas_interchangeable(self.snapshot, service)
+        return with_data_role(self.snapshot, service, task)
 
 
 def stop_task(task: Task) -> Change:

@@ -19,10 +19,10 @@ from orchestrator.core.controllers.reaper import reap_service
 from orchestrator.core.controllers.service_view import ServiceView, Slot
 from orchestrator.core.controllers.slots import reconcile_slot
 from orchestrator.core.controllers.updates import UpdateDecision, reconcile_update
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.services.update_defaults import is_urgent_rollback
 from orchestrator.core.store import Create, Decision, Snapshot, Update, copy_of, earliest
-from orchestrator.core.volumes.anonymous import mark_abandoned_successors, mark_interchangeable
+from orchestrator.core.volumes.anonymous import mark_abandoned_successors, mark_interchangeable_tasks
 
 
 def reconcile_service(
@@ -93,7 +93,7 @@ def _skip_connection_draining(service: Service, slots: list[Slot]) -> list[Updat
 
 def _mark_interchangeable_tasks(view: ServiceView, slots: list[Slot]) -> list[Update]:
     """Records in each task whether the service's replicas are interchangeable, so that no slot keeps anonymous volumes."""
-    return mark_interchangeable(view.snapshot, view.service, [task for slot in slots for task in slot.current])
+    return mark_interchangeable_tasks(view.snapshot, view.service, [task for slot in slots for task in slot.current])
 
 
 def _copy_project_paths_to_tasks(service: Service, slots: list[Slot]) -> list[Update]:
@@ -111,7 +111,7 @@ def _copy_project_paths_to_tasks(service: Service, slots: list[Slot]) -> list[Up
 
 
 def _reconcile_pod(view: ServiceView, slots: list[Slot], agenda: Agenda) -> Decision:
-    if (main := main_of(view.snapshot, view.service.id)) is not None:
+    if (main := main_service_of(view.snapshot, view.service.id)) is not None:
         return reconcile_sidecar(view, main)
     if any(_are_dependencies_newly_met(view, sidecar) for sidecar in view.sidecars):
         return Decision()  # this round releases the sidecar, and the next one deploys the whole pod

@@ -30,11 +30,11 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.controllers.error_rates import ENOUGH_REQUESTS, MIN_ERRORS, MIN_INCREASE, ErrorRate
 from orchestrator.core.controllers.recovery import RECOVERY_PERIOD, stack_recovered_at
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.roles import may_fail_with_stack
 from orchestrator.core.queries.stacks import services_in_same_stack
-from orchestrator.core.services.site_watch import MAX_EXTENSION, watch_ends_at, watch_of
+from orchestrator.core.services.site_watch import MAX_EXTENSION, site_watch_ends_at, site_watch_of
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import is_live, is_serving
 
@@ -56,24 +56,26 @@ def may_need_traffic_check(service: Service) -> bool:
     return has_site and (is_under_way or is_delayed) and not (service.removing or service.stopped)
 
 
-def sites_of(snapshot: Snapshot, service: Service) -> list[Service]:
+def routed_services_in_stack(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services with routes whose requests may depend on this service: those in its stack, or the service itself."""
     return [each for each in services_in_same_stack(snapshot, service) if each.spec.routes]
 
 
 def traffic_windows_for(snapshot: Snapshot, service: Service) -> Sequence[float]:
-    """The lengths, in seconds, of the traffic windows that `judge_by_site` needs. Empty if there is nothing to
+    """The lengths, in seconds, of the traffic windows that `judge_by_stack_error_rates` needs. Empty if there is nothing to
     decide."""
-    if not may_need_traffic_check(service) or not sites_of(snapshot, service):
+    if not may_need_traffic_check(service) or not routed_services_in_stack(snapshot, service):
         return ()
-    if (watch := watch_of(service)) is not None:
+    if (watch := site_watch_of(service)) is not None:
         return () if watch.HasField("verdict") or service.waiting else WINDOWS
     if _needs_baseline_error_rates(snapshot, service):
         return (*WINDOWS, MAX_WINDOW)
     return WINDOWS if _may_hurry_rollback(snapshot, service) else ()
 
 
-def judge_by_site(snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float) -> Service | None:
+def judge_by_stack_error_rates(
+    snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float
+) -> Service | None:
     """Takes the next step in checking the service's update against the 5xx rates of its stack's domains.
 
     Returns a copy of the service that records the rates before the update, that it has passed or failed, or that its
@@ -83,7 +85,7 @@ def judge_by_site(snapshot: Snapshot, service: Service, traffic: SiteTraffic, no
     if not windows or not all(window in traffic for window in windows):
         return None
     changed = copy_of(service)
-    if (watch := watch_of(service)) is not None:
+    if (watch := site_watch_of(service)) is not None:
         if (verdict := _find_verdict(snapshot, service, watch, traffic, now)) is not None:
             changed.site_watch.verdict.CopyFrom(verdict)
     elif service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
@@ -117,7 +119,7 @@ def _needs_baseline_error_rates(snapshot: Snapshot, service: Service) -> bool:
     """Whether the stack's 5xx rates may fail the service's update, so that the rates before it must be recorded."""
     config = service.spec.update
     can_fail = config.failure_action != types.FAILURE_ACTION_CONTINUE and config.max_failure_ratio < 1
-    has_own_update = not is_job(service.spec) and main_of(snapshot, service.id) is None
+    has_own_update = not is_job(service.spec) and main_service_of(snapshot, service.id) is None
     return (
         can_fail
         and has_own_update
@@ -134,7 +136,7 @@ def _routed_services_to_check(snapshot: Snapshot, service: Service) -> list[Serv
     is_alone = not any(
         _changes_together_with(snapshot, other, service) for other in services_in_same_stack(snapshot, service)
     )
-    return [site for site in sites_of(snapshot, service) if site.id != service.id or not is_alone]
+    return [site for site in routed_services_in_stack(snapshot, service) if site.id != service.id or not is_alone]
 
 
 def _changes_together_with(snapshot: Snapshot, other: Service, service: Service) -> bool:
@@ -204,7 +206,7 @@ def _find_verdict(
     if failure and now >= counts_from and _may_have_caused_errors(snapshot, service):
         return types.Verdict(failure=failure)
     extension = MAX_EXTENSION if is_suspect and counts_from < inf else 0.0
-    return types.Verdict() if now >= watch_ends_at(service) + extension else None
+    return types.Verdict() if now >= site_watch_ends_at(service) + extension else None
 
 
 def _error_rates_by_window(
@@ -241,7 +243,7 @@ def _may_have_caused_errors(snapshot: Snapshot, service: Service) -> bool:
     tasks = snapshot.tasks.of_service(service.id)
     if not any(is_serving(task) and seconds_of(task.meta.created_at) >= began for task in tasks):
         return False
-    others = (each for each in services_in_same_stack(snapshot, service) if watch_of(each) and not each.waiting)
+    others = (each for each in services_in_same_stack(snapshot, service) if site_watch_of(each) and not each.waiting)
     return may_fail_with_stack(snapshot, service, others)
 
 
@@ -268,5 +270,5 @@ def _most_requests_fail(snapshot: Snapshot, service: Service, traffic: SiteTraff
 
     return any(
         total_error_rate(JUDGED_WINDOW, sites).errors >= MIN_ERRORS and total_error_rate(SUSTAINED, sites).share > 1 / 2
-        for sites in (sites_of(snapshot, service), [service])
+        for sites in (routed_services_in_stack(snapshot, service), [service])
     )

@@ -56,9 +56,9 @@ from orchestrator.core.controllers.overlaps import (
 from orchestrator.core.controllers.pace import HandoverLimiter, is_error_rate_measurable, monitor_period_ends_at
 from orchestrator.core.controllers.pods.tasks import has_prepared_sidecars
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot, stop_task
-from orchestrator.core.queries.restarts import backoff, exited_by_itself, failures_in_a_row, restart_at
+from orchestrator.core.queries.restarts import exited_by_itself, failures_in_a_row, restart_at, restart_backoff_seconds
 from orchestrator.core.queries.update_status import is_paused
-from orchestrator.core.services.update_defaults import active_update_config, must_stop_first
+from orchestrator.core.services.update_defaults import active_update_config, sidecar_forces_stop_first
 from orchestrator.core.store import Change, Create, Decision, Remove, SetDesiredState, earliest, kinds
 from orchestrator.core.store.states import (
     has_run,
@@ -70,7 +70,7 @@ from orchestrator.core.store.states import (
     needs_old_address,
 )
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.directories import directories_of
+from orchestrator.core.volumes.directories import directories_pinning_task
 
 # The seconds that a task which must leave its node may keep serving while its successor is prepared.
 DRAIN_GRACE_PERIOD = 30.0
@@ -182,10 +182,12 @@ def _would_lose_data(view: ServiceView, slot: Slot, older: list[Task]) -> bool:
     """Whether the newest task has not taken over yet, and would miss data that the old task has written meanwhile."""
     newest = slot.newest
     is_placed = newest.status.state >= TASK_STATE_ASSIGNED
-    is_apart = is_placed and any(each.data.node_id != newest.node_id for each in directories_of(view.snapshot, newest))
+    is_apart = is_placed and any(
+        each.data.node_id != newest.node_id for each in directories_pinning_task(view.snapshot, newest)
+    )
     if newest.desired_state == TASK_STATE_RUNNING:
         return bool(older) and (is_apart or view.has_anonymous_data_in(slot.key))
-    return is_apart or (is_placed and anonymous.misses_data(view.snapshot, newest, view.now))
+    return is_apart or (is_placed and anonymous.was_placed_without_its_data(view.snapshot, newest, view.now))
 
 
 def _must_drop_new_task(view: ServiceView, slot: Slot) -> bool:
@@ -238,7 +240,7 @@ def _restart_exited_task(
         and not newest.status.HasField("running_since")
     ):
         # The old task still runs and its replacement never started, so keep retrying whatever the restart policy says.
-        at = seconds_of(newest.status.recorded_at) + backoff(failures_in_a_row(newest))
+        at = seconds_of(newest.status.recorded_at) + restart_backoff_seconds(failures_in_a_row(newest))
     if at is None:
         return
     if at > view.now:
@@ -390,7 +392,7 @@ def _create_successor_beside_old(
     The successor starts at once if the order is start-first and two tasks may run together; otherwise it waits in
     READY. Returns no change if the slot must first wait for its stopping tasks."""
     runs_once = view.never_overlaps_tasks or any(task.lease for task in slot.current)
-    if order != UPDATE_ORDER_START_FIRST or runs_once or any(map(must_stop_first, view.sidecars)):
+    if order != UPDATE_ORDER_START_FIRST or runs_once or any(map(sidecar_forces_stop_first, view.sidecars)):
         return [view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)]
     if reason := view.why_stop_first(slot.key):
         prepared = view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)

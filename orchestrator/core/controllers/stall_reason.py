@@ -28,10 +28,10 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.modes.global_mode import nodes_keeping_old_tasks
 from orchestrator.core.queries.singletons import awaited_predecessor
-from orchestrator.core.queries.stopping_tasks import describe_deadline, is_slow_to_stop, is_still_stopping
+from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, is_slow_to_stop, is_still_stopping
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.update_defaults import seconds_before_replacing
-from orchestrator.core.services.watching import WATCH_PERIOD, watched_until
+from orchestrator.core.services.watching import WATCH_PERIOD, worker_watched_until
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended, is_wanted
 from orchestrator.core.store.task_table import slot_key
@@ -76,7 +76,7 @@ def task_stall_reason(snapshot: Snapshot, task: Task, now: float) -> str:
     `now` is the wall-clock time."""
     if not is_wanted(task):
         is_long = is_slow_to_stop(snapshot, task, now)
-        return f"is finishing its work ({describe_deadline(snapshot, task, now)})" if is_long else ""
+        return f"is finishing its work ({describe_stop_deadline(snapshot, task, now)})" if is_long else ""
     slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
     if len(slot) == 1 and not task.stop_first_reason:  # the quick path for nearly all slots
         return _why_not_running(snapshot, task, slot, now)
@@ -94,7 +94,7 @@ def why_slot_has_two_tasks(snapshot: Snapshot, service: Service, tasks: Sequence
         return f"starts after the old task has stopped: {new.stop_first_reason}"
     if old is None or new is None or new.desired_state != TASK_STATE_RUNNING or new.status.state != TASK_STATE_RUNNING:
         return ""
-    period = WATCH_PERIOD if watched_until(snapshot, service, now) else seconds_before_replacing(service)
+    period = WATCH_PERIOD if worker_watched_until(snapshot, service, now) else seconds_before_replacing(service)
     return f"runs, and replaces the old task after {period:g} s" if period else ""
 
 
@@ -164,6 +164,6 @@ def _describe_wait_for_old_task(snapshot: Snapshot, ready: Task, slot: Sequence[
         if other.id != ready.id and other.node_id and not is_ended(other):
             state = "to stop" if not is_wanted(other) else "to be replaced"
             if is_still_stopping(snapshot, other):
-                state += f" ({describe_deadline(snapshot, other, now)})"
+                state += f" ({describe_stop_deadline(snapshot, other, now)})"
             return f"is ready, and waits for the old task on {snapshot.nodes.name_of(other.node_id)} {state}"
     return ""

@@ -46,15 +46,25 @@ from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_error_rat
 from orchestrator.core.controllers.pods.updates import apply_failure_action_to_pod, failed_task_in_pod
 from orchestrator.core.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.core.controllers.slots import begin_slot_update
-from orchestrator.core.queries.isolated_nodes import is_from_original
+from orchestrator.core.queries.isolated_nodes import is_from_original_swarm
 from orchestrator.core.queries.quorums import forms_quorum, majority_of
 from orchestrator.core.queries.restarts import restart_at
-from orchestrator.core.queries.update_status import IN_PROGRESS, is_rollback, mark_completed, set_status
-from orchestrator.core.services.alert_watch import await_verdict
+from orchestrator.core.queries.update_status import IN_PROGRESS, is_rollback, mark_update_completed, set_update_status
+from orchestrator.core.services.alert_watch import advance_alert_watch
 from orchestrator.core.services.failure_actions import undo_only_first_edit
-from orchestrator.core.services.site_watch import MAX_EXTENSION, find_last_stop, watch_ends_at, watch_of
-from orchestrator.core.services.update_defaults import active_update_config, slots_at_once
-from orchestrator.core.services.verdicts import is_retried, is_stuck_in_paused_update, unready_until, update_failure
+from orchestrator.core.services.site_watch import (
+    MAX_EXTENSION,
+    last_old_task_stopped_at,
+    site_watch_ends_at,
+    site_watch_of,
+)
+from orchestrator.core.services.update_defaults import active_update_config, max_slots_updating_at_once
+from orchestrator.core.services.verdicts import (
+    is_retried_after_transient_failure,
+    is_stuck_in_paused_update,
+    readiness_deadline,
+    why_update_failed,
+)
 from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.core.store.states import (
     is_ended,
@@ -107,7 +117,7 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
         return UpdateDecision()
     if state in _IDLE:
         started = copy_of(view.service)
-        set_status(started, UPDATE_STATE_UPDATING, view.now)
+        set_update_status(started, UPDATE_STATE_UPDATING, view.now)
         return _advance_update(view, started, slots, [Update(started)])
     if state in IN_PROGRESS:
         return _advance_update(view, view.service, slots, [])
@@ -123,7 +133,7 @@ def _resume_rollback(view: ServiceView) -> UpdateDecision:
     if (proven_at := max(monitor_period_ends_at(service, task) for task in tasks)) > view.now:
         return UpdateDecision(wake_at=proven_at)
     resumed = copy_of(service)
-    set_status(resumed, UPDATE_STATE_ROLLBACK_STARTED, view.now, cause=service.update_status.cause)
+    set_update_status(resumed, UPDATE_STATE_ROLLBACK_STARTED, view.now, cause=service.update_status.cause)
     return UpdateDecision((Update(resumed),))
 
 
@@ -160,12 +170,12 @@ def _advance_update(
         changes = [*changes, Update(service)]
     config, total = active_update_config(service), len(slots) + len(view.idle)
     progress = _measure_update(view, service, config, slots)
-    watch = watch_of(service)
-    reason = update_failure(service, progress.failed, total) or (watch.verdict.failure if watch else "")
+    watch = site_watch_of(service)
+    reason = why_update_failed(service, progress.failed, total) or (watch.verdict.failure if watch else "")
     reason = reason or service.update_status.alert_watch.verdict.failure
     if not reason and (progress.outdated or progress.prepared):
         reason = update_failure_in_quorum(view, service)
-    if reason and not is_rollback(service) and is_from_original(view.snapshot, view.revision.meta):
+    if reason and not is_rollback(service) and is_from_original_swarm(view.snapshot, view.revision.meta):
         return UpdateDecision(tuple(changes))  # it waits for `swarm resume`
     if reason:
         has_old_spec = _had_another_spec(view, service, slots)
@@ -177,7 +187,9 @@ def _advance_update(
     wake_at = earliest([*progress.settling, view.crash_watch_ends_at])
     if progress.outdated:
         due = [slot for slot in progress.outdated if view.crash_watch_ends_at is None or not is_healthy(slot.newest)]
-        chosen = _slots_to_begin(view, _in_update_order(view, slots, due), progress, slots_at_once(service, total))
+        chosen = _slots_to_begin(
+            view, _in_update_order(view, slots, due), progress, max_slots_updating_at_once(service, total)
+        )
         if forms_quorum(view.snapshot, service):
             chosen = max(chosen, _slots_needed_for_majority(view, slots, due), key=len)
         for slot in chosen:
@@ -193,9 +205,11 @@ def _advance_update(
 def _finish_update(view: ServiceView, service: Service, changes: list[Change]) -> UpdateDecision:
     """Completes an update that has replaced all tasks, once the stack's 5xx rates and alerts have passed it."""
     changed = copy_of(service)
-    deadline = earliest([_await_stack_error_rate_check(view, changed), await_verdict(view.snapshot, changed, view.now)])
+    deadline = earliest(
+        [_await_stack_error_rate_check(view, changed), advance_alert_watch(view.snapshot, changed, view.now)]
+    )
     if deadline is None:
-        mark_completed(changed, view.now)
+        mark_update_completed(changed, view.now)
     return UpdateDecision(tuple(changes) if changed == service else (Update(changed),), deadline)
 
 
@@ -203,12 +217,12 @@ def _await_stack_error_rate_check(view: ServiceView, service: Service) -> float 
     """Advances the check of the stack's 5xx rates after an update. It changes `service`, which must be a copy.
 
     Returns the wall-clock time until which to wait for the verdict, or None if the wait is over."""
-    watch = watch_of(service)
+    watch = site_watch_of(service)
     if watch is None or watch.HasField("verdict"):
         return None
     if not watch.HasField("old_stopped_at"):
-        watch.old_stopped_at.CopyFrom(timestamp(find_last_stop(view.snapshot, service, view.now)))
-    deadline = watch_ends_at(service) + MAX_EXTENSION + VERDICT_TIMEOUT
+        watch.old_stopped_at.CopyFrom(timestamp(last_old_task_stopped_at(view.snapshot, service, view.now)))
+    deadline = site_watch_ends_at(service) + MAX_EXTENSION + VERDICT_TIMEOUT
     return deadline if deadline > view.now else None
 
 
@@ -271,7 +285,9 @@ def _measure_update(
         if is_ended(newest):
             if restart_at(newest, slot.tasks, view.restart_policy_of(newest)) is not None and failure is None:
                 progress.unfinished += 1
-                progress.in_flight += _had_outdated_task(view, slot) and is_retried(service, newest, slot.tasks)
+                progress.in_flight += _had_outdated_task(view, slot) and is_retried_after_transient_failure(
+                    service, newest, slot.tasks
+                )
             continue
         if newest.status.state == TASK_STATE_RUNNING and newest.desired_state == TASK_STATE_RUNNING:
             _count_running_slot(view, service, slot, delay, progress)
@@ -290,7 +306,7 @@ def _count_running_slot(
 ) -> None:
     newest = slot.newest
     if is_unready(newest):
-        if (until := unready_until(service, newest)) > view.now:
+        if (until := readiness_deadline(service, newest)) > view.now:
             progress.in_flight += 1
             progress.settling += [until] if until < inf else []
         return
@@ -314,7 +330,7 @@ def _had_outdated_task(view: ServiceState, slot: Slot) -> bool:
 def update_failure_in_slots(view: ServiceState, slots: Sequence[Slot], total: int) -> str:
     """Describes the failed tasks in these slots, if they are enough to fail an update of `total` slots. Empty
     otherwise."""
-    return update_failure(
+    return why_update_failed(
         view.service, _measure_update(view, view.service, active_update_config(view.service), slots).failed, total
     )
 

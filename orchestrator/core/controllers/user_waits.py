@@ -12,13 +12,13 @@ from swarm.v1.types_pb2 import Service, Task
 from orchestrator.core import scheduler
 from orchestrator.core.controllers.dependencies import unmet_dependency
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.controllers.service_view import ServiceState
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.waits import needs_user
+from orchestrator.core.volumes.waits import needs_user_decision
 
 
 def find_task_awaiting_user(snapshot: Snapshot, services: Iterable[Service], now: float) -> Task | None:
@@ -43,7 +43,7 @@ def _with_awaited_services(snapshot: Snapshot, services: Iterable[Service], now:
             seen.add(service.id)
             missing = unmet_dependency(snapshot, service, now) if service.waiting else None
             left += filter(
-                None, (main_of(snapshot, service.id), missing and snapshot.services.by_name(missing.service))
+                None, (main_service_of(snapshot, service.id), missing and snapshot.services.by_name(missing.service))
             )
             yield service
 
@@ -52,10 +52,12 @@ def _tasks_awaiting_user(snapshot: Snapshot, service: Service, now: float) -> li
     """The service's tasks that cannot start until a user decides about their volumes.
 
     Omits the tasks that an update is about to replace, and those that a change does not wait for."""
-    found = {task.id for task in snapshot.tasks.with_problems(service.id) if needs_user(task) and is_live(task)}
+    found = {
+        task.id for task in snapshot.tasks.with_problems(service.id) if needs_user_decision(task) and is_live(task)
+    }
     if not found or service.stopped or (revision := snapshot.revisions.get(service.revision_id)) is None:
         return []
-    progress = measure(snapshot, service, service.update_status, now)
+    progress = measure_rollout(snapshot, service, service.update_status, now)
     if len(progress.pending) + len(progress.arrived) > mode_of(service).desired_task_count(snapshot, service):
         return []  # the controller is about to drop slots
     state = ServiceState(snapshot, service, revision, now)

@@ -31,7 +31,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Leadership
 from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
-from orchestrator.core.dispatcher.assignments.large_services import Threshold
+from orchestrator.core.dispatcher.assignments.large_services import LargeServiceThreshold
 from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.dispatcher.liveness import BEAT_MARGIN, LEADER_BEAT, LEADERLESS_CHECKS, LeaderContact
 from orchestrator.core.dispatcher.sessions.leader_link import LeaderLink, run_until_leadership_changes
@@ -76,7 +76,9 @@ class Dispatcher:
         self._is_current = is_current
         self.check_leader = check_leader
         self._make_leader_link = make_leader_link
-        self.assignments = AssignmentTracker(store.snapshot(), Threshold.configured(), seed=node_id, faults=faults)
+        self.assignments = AssignmentTracker(
+            store.snapshot(), LargeServiceThreshold.configured(), seed=node_id, faults=faults
+        )
         self._samples_changed = False
         self._implicit_acks_due = asyncio.Event()
         self._sessions: dict[str, AgentSession] = {}

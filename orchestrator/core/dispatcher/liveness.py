@@ -64,7 +64,7 @@ def relay_interval(period: float) -> float:
 
 
 @dataclass
-class Liveness:
+class HeartbeatDeadlines:
     """Keeps a heartbeat deadline for each node on the leader, and finds the nodes that have missed it."""
 
     period: float

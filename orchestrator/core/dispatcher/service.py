@@ -17,7 +17,7 @@ from swarm.v1.dispatcher_pb2_grpc import add_DispatcherRelayServicer_to_server
 from orchestrator.core.consensus import Consensus, Leadership
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.hub import LeaderSide
-from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodes
+from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodeDetector
 from orchestrator.core.dispatcher.relay.client import RelayClient
 from orchestrator.core.dispatcher.relay.server import RelayServicer
 from orchestrator.core.dispatcher.session_service import NodeRates, SessionServicer
@@ -52,7 +52,7 @@ class DispatcherService:
         self._node_id = node_id
         self._tls = tls
         self._rng = rng
-        self._slow_nodes = SlowNodes(probe)
+        self._slow_nodes = SlowNodeDetector(probe)
         self._leader: LeaderSide | None = None
         self.hub = Dispatcher(
             store,

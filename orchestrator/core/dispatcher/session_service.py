@@ -34,10 +34,10 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.sessions.reports import check_description, check_hello
 from orchestrator.core.dispatcher.sessions.session import NO_LEADER, NO_MANAGER, AgentSession
-from orchestrator.core.identity.membership import check_move
+from orchestrator.core.identity.membership import check_node_may_change_address
 from orchestrator.core.store.threads import run_scan
-from orchestrator.core.volumes.refusals import why_not_leave
-from orchestrator.core.volumes.removal import volume_users
+from orchestrator.core.volumes.refusals import why_node_cannot_leave
+from orchestrator.core.volumes.removal import volumes_protected_from_removal
 
 log = logging.getLogger(__name__)
 
@@ -123,7 +123,7 @@ class SessionServicer:
         """The services that use these volumes, also stopped ones. Raises Unavailable if this replica may be outdated."""
         if not self._hub.has_leader:
             raise Unavailable("this manager has no contact with a leader, so its data may be outdated; try again later")
-        users = partial(volume_users, node_id=current_peer().name, names=request.volumes)
+        users = partial(volumes_protected_from_removal, node_id=current_peer().name, names=request.volumes)
         return await run_scan(self._hub.store_snapshot(), users)
 
     async def check_leave(self, request: dispatcher.CheckLeaveRequest, context: Any) -> dispatcher.CheckLeaveResponse:
@@ -136,7 +136,7 @@ class SessionServicer:
         snapshot = self._hub.store_snapshot()
         if (node := snapshot.nodes.get(current_peer().name)) is None:
             return dispatcher.CheckLeaveResponse()
-        refusal = await run_scan(snapshot, partial(why_not_leave, node=node, empty=set(request.empty_volumes)))
+        refusal = await run_scan(snapshot, partial(why_node_cannot_leave, node=node, empty=set(request.empty_volumes)))
         return dispatcher.CheckLeaveResponse(refusal=refusal)
 
     async def session(
@@ -154,7 +154,7 @@ class SessionServicer:
             return
         self._check_version(node_id, hello)
         source = caller_address(context)
-        check_move(self._hub.snapshot, node_id, hello.description.address, source)
+        check_node_may_change_address(self._hub.snapshot, node_id, hello.description.address, source)
         wait = self._session_rate.take(node_id, self._hub.clock.monotonic())
         if wait:
             raise ResourceExhausted(f"node {node_id} has connected too often; it may connect again in {wait:.0f} s")
@@ -275,7 +275,7 @@ class SessionServicer:
                 self._hub.report_leaving(session)
             case "description":
                 check_description(message.description)
-                check_move(self._hub.snapshot, session.node_id, message.description.address, source)
+                check_node_may_change_address(self._hub.snapshot, session.node_id, message.description.address, source)
                 self._hub.description_changed(session, message.description)
             case "hello":
                 raise InvalidArgument(

@@ -79,7 +79,7 @@ def revoke_certificates(cluster: types_pb2.Cluster, reference: str, now: float) 
     return found
 
 
-def check_may_save_snapshot(cluster: types_pb2.Cluster, peer: Peer) -> None:
+def check_may_save_raft_snapshot(cluster: types_pb2.Cluster, peer: Peer) -> None:
     """Raises PermissionDenied for a remote administrator, unless the cluster allows it. A Raft snapshot has the CA's key."""
     if not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", cluster.spec)):
         raise PermissionDenied(
@@ -88,7 +88,9 @@ def check_may_save_snapshot(cluster: types_pb2.Cluster, peer: Peer) -> None:
         )
 
 
-def check_may_allow_snapshots(before: types_pb2.ClusterSpec, after: types_pb2.ClusterSpec, peer: Peer) -> None:
+def check_may_allow_remote_raft_snapshots(
+    before: types_pb2.ClusterSpec, after: types_pb2.ClusterSpec, peer: Peer
+) -> None:
     """Raises PermissionDenied if a remote administrator tries to allow saving Raft snapshots remotely."""
     if after.remote_snapshots and not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", before)):
         raise PermissionDenied("remote_snapshots: this is only allowed on a manager's host; run the command there")

@@ -43,9 +43,9 @@ from orchestrator.core.identity.joins import check_join
 from orchestrator.core.identity.membership import (
     join_changes,
     manager_addresses,
-    node_validity,
     require_cluster,
     split_advertised,
+    validity_of_node_certificates,
     with_role,
 )
 from orchestrator.core.identity.rejoins import authorize_rejoin, authorize_tokenless_rejoin
@@ -166,7 +166,7 @@ class EnrolmentService(EnrolmentServicer):
         self, cluster: types_pb2.Cluster, csr_pem: bytes, node_id: str, role: types_pb2.NodeRole.ValueType
     ) -> bytes:
         await self.check_clock()
-        now, validity = self.clock.wall(), node_validity(cluster)
+        now, validity = self.clock.wall(), validity_of_node_certificates(cluster)
         return await sign(cluster, csr_pem, Subject.node(node_id, role), now=now, validity=validity)
 
     async def _find_or_create_node(
@@ -229,7 +229,7 @@ class CertificatesService(CertificatesServicer):
             role = types_pb2.NODE_ROLE_WORKER
         else:
             role = await self._apply_promotion(caller)
-        now, validity = self._clock.wall(), node_validity(cluster)
+        now, validity = self._clock.wall(), validity_of_node_certificates(cluster)
         chain = await sign(cluster, request.csr_pem, Subject.node(node_id, role), now=now, validity=validity)
         record_renewal(caller, self._store.snapshot().nodes.name_of(node_id))
         return enrolment_pb2.RenewResponse(certificate_pem=chain, ca_pem=cluster.ca.certificate_pem, role=role)

@@ -27,7 +27,7 @@ from orchestrator.core.allocator import Rotation, step
 from orchestrator.core.allocator.hosts import network_containing
 from orchestrator.core.identity import unlock_key
 from orchestrator.core.identity.authority import NODE_VALIDITY, RootAuthority
-from orchestrator.core.identity.named_proxies import note_join, remember_names
+from orchestrator.core.identity.named_proxies import add_to_named_proxies, resolve_proxy_host_names
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.validation.clusters import check_cluster_spec
 
@@ -54,7 +54,7 @@ def join_changes(
     )
     node.behind_nat, node.description.data_path_address = behind_nat, data_path_address
     use_mesh_address(node)
-    note_join(cluster, snapshot, node)
+    add_to_named_proxies(cluster, snapshot, node)
     return [Update(cluster), Create(node)]
 
 
@@ -96,7 +96,7 @@ def other_subnet_advice(network: types_pb2.Network) -> str:
     return f'remove network "{network.spec.name}" first'
 
 
-def check_move(snapshot: Snapshot, node_id: str, address: str, source: str) -> None:
+def check_node_may_change_address(snapshot: Snapshot, node_id: str, address: str, source: str) -> None:
     """Checks that a node may change its address to `address`. `source` is the IP address from which it calls.
 
     A node may take an address that no other node has, or the one from which it calls. Otherwise it could claim another
@@ -166,7 +166,7 @@ def manager_addresses(snapshot: Snapshot) -> list[str]:
     return [node.manager.address for node in managers]
 
 
-def node_validity(cluster: types_pb2.Cluster) -> float:
+def validity_of_node_certificates(cluster: types_pb2.Cluster) -> float:
     """The validity of nodes' certificates in seconds."""
     if cluster.spec.HasField("node_certificate_validity"):
         return float(cluster.spec.node_certificate_validity.ToSeconds())
@@ -223,7 +223,7 @@ def bootstrap_objects(
     )
     node.description.data_path_address = data_path_address
     node.description.host_networks.extend(host_networks)
-    remember_names(cluster, [node])
+    resolve_proxy_host_names(cluster, [node])
     ingress = types_pb2.NetworkSpec(name=INGRESS_NETWORK, driver=OVERLAY_DRIVER, ingress=True)
     default = types_pb2.NetworkSpec(name=DEFAULT_NETWORK, driver=OVERLAY_DRIVER, attachable=True)
     changes: list[Change] = [

@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import Cluster, NamedNodes, Node
 from orchestrator.core.store import Snapshot
 
 
-def remember_names(cluster: Cluster, nodes: Collection[Node]) -> list[NamedNodes]:
+def resolve_proxy_host_names(cluster: Cluster, nodes: Collection[Node]) -> list[NamedNodes]:
     """Resolves the host names in new proxy constraints to node ids, and drops the entries of removed constraints.
 
     Returns the new entries."""
@@ -50,7 +50,7 @@ def check_unambiguous(named: NamedNodes) -> None:
         )
 
 
-def note_join(cluster: Cluster, snapshot: Snapshot, new: Node) -> None:
+def add_to_named_proxies(cluster: Cluster, snapshot: Snapshot, new: Node) -> None:
     """Adds a joining node to each entry of `cluster.named_proxies` whose constraint has its host name."""
     for named in cluster.named_proxies:
         if (constraint := parse_constraint(named.constraint)).has_value(new):
@@ -58,7 +58,7 @@ def note_join(cluster: Cluster, snapshot: Snapshot, new: Node) -> None:
     _pass_names_to_successors(cluster, lambda id_: new if id_ == new.id else snapshot.nodes.get(id_))
 
 
-def note_removal(cluster: Cluster, snapshot: Snapshot, node_id: str) -> None:
+def remove_from_named_proxies(cluster: Cluster, snapshot: Snapshot, node_id: str) -> None:
     """Forgets a node that an administrator removes."""
     _pass_names_to_successors(cluster, lambda id_: None if id_ == node_id else snapshot.nodes.get(id_))
 

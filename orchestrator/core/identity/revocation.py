@@ -33,7 +33,7 @@ def is_revoked(snapshot: Snapshot, peer: Peer, now: float) -> bool:
     return peer.issued_at + JOINING_GRACE < now
 
 
-def check_history(snapshot: Snapshot, peer: Peer) -> None:
+def check_not_removed_by_recovery(snapshot: Snapshot, peer: Peer) -> None:
     """Raises HistoryCut if `peer` is a manager that was removed by a recovery, or by restoring a Raft snapshot."""
     cluster = snapshot.cluster
     if cluster is None or peer.name in snapshot.nodes:

@@ -62,7 +62,7 @@ def by_digest(snapshot: Snapshot, digest: str) -> Image | None:
     return images.get(digest) or next(iter(images.with_variant(digest)), None)
 
 
-def in_repository(snapshot: Snapshot, reference: str, digest: str) -> Image | None:
+def by_digest_in_repository(snapshot: Snapshot, reference: str, digest: str) -> Image | None:
     """The image with this digest or image id, but only if it belongs to the repository of `reference`.
 
     The image must have a name in that repository, or a revision or release must use it under such a name. Teams get
@@ -80,7 +80,7 @@ def index_document(snapshot: Snapshot, digest: str) -> bytes:
     return b"" if image is None else image.index
 
 
-def holders_of(snapshot: Snapshot, digest: str) -> list[Node]:
+def nodes_that_can_send(snapshot: Snapshot, digest: str) -> list[Node]:
     """The nodes that can send the image with this id now. For an index: the nodes with any of its variants."""
     found = {
         node.id: node for variant in _variants_with_digest(snapshot, digest) for node in live_holders(snapshot, variant)
@@ -98,10 +98,10 @@ def is_chosen_holder(snapshot: Snapshot, node_id: str, digest: str) -> bool:
 def live_holders(snapshot: Snapshot, variant: ImageVariant) -> list[Node]:
     """The ready nodes that have confirmed that they store this variant."""
     nodes = (snapshot.nodes.get(holder.node_id) for holder in variant.holders if holder.confirmed)
-    return [node for node in nodes if node is not None and can_send(node)]
+    return [node for node in nodes if node is not None and can_send_images(node)]
 
 
-def can_send(node: Node) -> bool:
+def can_send_images(node: Node) -> bool:
     return node.status.state == NODE_STATE_READY
 
 

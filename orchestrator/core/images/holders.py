@@ -121,11 +121,11 @@ class ImageHolders:
         return changes
 
 
-def can_hold(node: Node | None) -> bool:
+def can_hold_images(node: Node | None) -> bool:
     """Whether the node can keep images for the swarm: it is ready, is not drained, and its disk is not full."""
     return (
         node is not None
-        and catalog.can_send(node)
+        and catalog.can_send_images(node)
         and node.spec.availability != AVAILABILITY_DRAIN
         and not any(problem.kind == DISK_FULL for problem in node.description.problems)
     )
@@ -135,7 +135,7 @@ def missing_holder_count(snapshot: Snapshot, image: Image, variant: ImageVariant
     """How many more nodes should keep the variant, as far as the swarm has nodes that could."""
     if image.expendable or not (image.used or image.names):
         return 0
-    able = list(islice(filter(can_hold, snapshot.nodes), _wanted_holder_count(snapshot, image)))
+    able = list(islice(filter(can_hold_images, snapshot.nodes), _wanted_holder_count(snapshot, image)))
     return max(0, max(1, len(able)) - len(_usable_holders(snapshot, variant)))
 
 
@@ -148,7 +148,9 @@ class _HolderChooser:
     @cached_property
     def _nodes_by_image_count(self) -> list[Node]:
         images = catalog.table(self.snapshot)
-        return sorted(filter(can_hold, self.snapshot.nodes), key=lambda node: (images.count_held_by(node.id), node.id))
+        return sorted(
+            filter(can_hold_images, self.snapshot.nodes), key=lambda node: (images.count_held_by(node.id), node.id)
+        )
 
     def nodes_that_may_have_image(self, image: Image, without: Collection[str]) -> list[Node]:
         """Nodes that may have the image already: those with its tasks, and the managers, where users build and restore."""
@@ -180,7 +182,7 @@ class _HolderChooser:
 
     @staticmethod
     def _first_candidates(nodes: Iterator[Node], without: Collection[str]) -> list[Node]:
-        fitting = (node for node in nodes if node.id not in without and can_hold(node))
+        fitting = (node for node in nodes if node.id not in without and can_hold_images(node))
         return list({node.id: node for node in islice(fitting, CANDIDATES)}.values())
 
 
@@ -283,7 +285,7 @@ def _add_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, mis
 
 def _fetching_holders(snapshot: Snapshot, variant: ImageVariant, now: float) -> list[ImageHolder]:
     """The unconfirmed holders that can keep the variant, and that have not exceeded FETCH_TIMEOUT."""
-    waiting = (each for each in variant.holders if not each.confirmed and can_hold(snapshot.nodes[each.node_id]))
+    waiting = (each for each in variant.holders if not each.confirmed and can_hold_images(snapshot.nodes[each.node_id]))
     return [each for each in waiting if now < seconds_of(each.since) + FETCH_TIMEOUT]
 
 
@@ -293,7 +295,7 @@ def _wanted_holder_count(snapshot: Snapshot, image: Image) -> int:
 
 def _usable_holders(snapshot: Snapshot, variant: ImageVariant) -> list[ImageHolder]:
     """The holders that have confirmed their copy, and whose nodes can go on keeping it."""
-    return [each for each in variant.holders if each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
+    return [each for each in variant.holders if each.confirmed and can_hold_images(snapshot.nodes.get(each.node_id))]
 
 
 def _holder_ids(variant: ImageVariant) -> set[str]:
@@ -316,4 +318,4 @@ def _holder_traits(obj: object) -> object:
     """The properties of a node that decide whether it can keep or send images. None for other objects."""
     if not isinstance(obj, Node):
         return None
-    return can_hold(obj), catalog.can_send(obj), obj.role
+    return can_hold_images(obj), catalog.can_send_images(obj), obj.role

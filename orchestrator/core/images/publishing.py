@@ -22,7 +22,7 @@ MAX_NAMES = 1_000  # of one image
 MAX_VARIANTS = 16  # of one image
 
 
-def checked_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
+def publishable_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
     """The references as NAME:TAG. Raises InvalidArgument, and FailedPrecondition if the swarm cannot publish them."""
     if references and not catalog.can_publish_names(snapshot):
         raise FailedPrecondition(
@@ -36,7 +36,7 @@ def checked_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
     return list(dict.fromkeys(map(swarm_name, references)))
 
 
-def image_of(variants: Sequence[ImageVariant]) -> Image:
+def image_from_variants(variants: Sequence[ImageVariant]) -> Image:
     """Builds an `Image` without names from one variant for each platform. Raises InvalidArgument.
 
     The same variants always give the same digest."""
@@ -69,7 +69,7 @@ def publish(
 ) -> list[Change]:
     """The changes that store the image `offered`, and move the `names` to it from other images.
 
-    `offered` comes from `image_of`, and its holders must already have it. The first change writes this image. Raises
+    `offered` comes from `image_from_variants`, and its holders must already have it. The first change writes this image. Raises
     ResourceExhausted."""
     images = catalog.table(snapshot)
     stored = images.get(offered.id)
@@ -112,7 +112,7 @@ def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inpu
         current is not None
         and current.id != offered.id
         and not offered.index
-        and catalog.holders_of(snapshot, current.id)
+        and catalog.nodes_that_can_send(snapshot, current.id)
     ):
         last = next(each.last_build for each in current.names if each.name == names[0])
         is_rebuilt = last.node_id == build.node_id and last.image_id != build.image_id  # as after `--no-cache`
@@ -122,7 +122,7 @@ def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inpu
     return publish(snapshot, offered, names, now, build)
 
 
-def hiding_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
+def hidden_docker_hub_image_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
     """A warning for each new name that hides a Docker Hub image which services use."""
     warnings = []
     for name in names:
@@ -138,7 +138,7 @@ def hiding_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
     return warnings
 
 
-def unpinned_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
+def unpinned_service_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
     """Warns of services that use the names without a digest. Nodes do not fetch the swarm's image for them."""
     warnings = []
     for name in names:

@@ -39,7 +39,7 @@ def services_by_followed_tag(snapshot: Snapshot, spec: SourceSpec) -> dict[str, 
     return dict(sorted(found.items()))
 
 
-def is_same_on_nodes(snapshot: Snapshot, old: Mapping[str, str], new: Mapping[str, str]) -> bool:
+def is_same_for_node_architectures(snapshot: Snapshot, old: Mapping[str, str], new: Mapping[str, str]) -> bool:
     """Whether two image indexes differ only in architectures that no node has.
 
     `old` and `new` map the digest of each manifest to its architecture."""
@@ -48,7 +48,7 @@ def is_same_on_nodes(snapshot: Snapshot, old: Mapping[str, str], new: Mapping[st
     return bool(before) and before == after
 
 
-def note_poll(
+def record_tag_poll(
     snapshot: Snapshot,
     source: Source,
     request_of: Callable[[int], StackRequest],

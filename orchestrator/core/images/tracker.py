@@ -31,12 +31,12 @@ PERIOD = 2.0  # seconds between two requests of a node, at least
 REQUESTS_PER_SECOND = 200  # of all nodes together; larger swarms get a longer period
 
 
-class Key(NamedTuple):
+class ImageKey(NamedTuple):
     digest: str
     architecture: str
 
 
-class Advice(NamedTuple):
+class SourceAdvice(NamedTuple):
     """Where a node should get an image next. If all fields are empty, the node continues or waits."""
 
     peer_id: str = ""
@@ -61,7 +61,7 @@ class _ImageDistribution:
     askers: set[str] = field(default_factory=set)
 
 
-def period_for(nodes: int) -> float:
+def request_period_for(nodes: int) -> float:
     return max(PERIOD, nodes / REQUESTS_PER_SECOND)
 
 
@@ -74,13 +74,13 @@ class Tracker:
     def __init__(self, can_send: Callable[[str], bool], began: float = -math.inf) -> None:
         self._began = began
         self._can_send = can_send
-        self._images: dict[Key, _ImageDistribution] = {}
-        self._uploads: dict[str, dict[tuple[str, Key], float]] = {}  # holder → (receiver, image) → until when
+        self._images: dict[ImageKey, _ImageDistribution] = {}
+        self._uploads: dict[str, dict[tuple[str, ImageKey], float]] = {}  # holder → (receiver, image) → until when
 
-    def knows(self, key: Key) -> bool:
+    def knows(self, key: ImageKey) -> bool:
         return key in self._images
 
-    def add_holders(self, key: Key, node_ids: Iterable[str], now: float) -> None:
+    def add_holders(self, key: ImageKey, node_ids: Iterable[str], now: float) -> None:
         holders = self._distribution_of(key, now).holders
         for node_id in node_ids:
             holders.setdefault(node_id, set())
@@ -91,17 +91,19 @@ class Tracker:
                 self._end_transfer(key, receiver)
             del self._images[key]
 
-    def advise(self, key: Key, node_id: str, request: Request, now: float, *, period: float, own: bool) -> Advice:
+    def advise(
+        self, key: ImageKey, node_id: str, request: Request, now: float, *, period: float, own: bool
+    ) -> SourceAdvice:
         """Records the node's state, and returns where it should get the image next.
 
         `own` is set for the swarm's own images, which are in no registry."""
         image, until = self._distribution_of(key, now), now + SILENT_PERIODS * period
         self._record_node_state(key, node_id, request, now, until)
         if request.outcome or request.peer_id:
-            return Advice()
+            return SourceAdvice()
         pull = image.pulls.get(node_id)
         if pull is not None and request.pull == Request.PULL_RUNNING and now < pull.since + OVERDUE:
-            return Advice()
+            return SourceAdvice()
         last_resort = own or request.pull != Request.PULL_UNSPECIFIED
         excluded = {node_id, *request.failed_peers}
         untried = [holder for holder in reversed(image.holders) if holder not in excluded and self._can_send(holder)]
@@ -114,20 +116,22 @@ class Tracker:
         may_pull = not last_resort and settled and len(active) < _max_concurrent_pulls(active, now)
         if may_pull and (not holders or len(request.failed_peers) >= MAX_FAILED_PEERS):
             image.pulls[node_id] = _RegistryPull(now, until)
-            return Advice(pull=True)
+            return SourceAdvice(pull=True)
         if holders:
             peer_id = self._least_busy_holder(image, holders, node_id, now)
             if peer_id:
                 self._begin_transfer(key, node_id, peer_id, until)
-            return Advice(peer_id=peer_id)
-        return Advice(needs_holders=last_resort, exhausted=last_resort and settled and pull is None and not active)
+            return SourceAdvice(peer_id=peer_id)
+        return SourceAdvice(
+            needs_holders=last_resort, exhausted=last_resort and settled and pull is None and not active
+        )
 
-    def _distribution_of(self, key: Key, now: float) -> _ImageDistribution:
+    def _distribution_of(self, key: ImageKey, now: float) -> _ImageDistribution:
         image = self._images.setdefault(key, _ImageDistribution(now))
         image.asked_at = now
         return image
 
-    def _record_node_state(self, key: Key, node_id: str, request: Request, now: float, until: float) -> None:
+    def _record_node_state(self, key: ImageKey, node_id: str, request: Request, now: float, until: float) -> None:
         image = self._images[key]
         self._end_transfer(key, node_id)
         if request.outcome == Request.OUTCOME_STORED:
@@ -164,11 +168,11 @@ class Tracker:
                     break
         return best
 
-    def _begin_transfer(self, key: Key, receiver: str, holder: str, until: float) -> None:
+    def _begin_transfer(self, key: ImageKey, receiver: str, holder: str, until: float) -> None:
         self._images[key].peers[receiver] = holder
         self._uploads.setdefault(holder, {})[receiver, key] = until
 
-    def _end_transfer(self, key: Key, receiver: str) -> None:
+    def _end_transfer(self, key: ImageKey, receiver: str) -> None:
         if holder := self._images[key].peers.pop(receiver, ""):
             del self._uploads[holder][receiver, key]
             if not self._uploads[holder]:

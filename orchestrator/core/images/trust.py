@@ -39,11 +39,11 @@ def has_rules(snapshot: Snapshot) -> bool:
     return len(snapshot.table(kinds.TRUST_RULE)) > 0
 
 
-def rule_of(snapshot: Snapshot, image: str) -> TrustRuleSpec | None:
+def trust_rule_for(snapshot: Snapshot, image: str) -> TrustRuleSpec | None:
     return rule_for((rule.spec for rule in snapshot.table(kinds.TRUST_RULE)), image, default_registry(snapshot))
 
 
-def id_of(snapshot: Snapshot, use: ImageUse) -> str:
+def verification_id(snapshot: Snapshot, use: ImageUse) -> str:
     """The id of the `VerifiedImage` that stores the verification of this image: REPOSITORY@DIGEST.
 
     A stored id may lack the `library/` of Docker Hub's official images."""
@@ -55,19 +55,23 @@ def id_of(snapshot: Snapshot, use: ImageUse) -> str:
     return f"{image.name}@{use.digest}"
 
 
-def violations(snapshot: Snapshot, uses: Iterable[ImageUse]) -> Iterator[tuple[ImageUse, TrustRuleSpec, Verification]]:
+def find_trust_violations(
+    snapshot: Snapshot, uses: Iterable[ImageUse]
+) -> Iterator[tuple[ImageUse, TrustRuleSpec, Verification]]:
     """Yields each image that is not known to be signed as its trust rule demands, with that rule and what is known."""
     if not has_rules(snapshot):
         return
     for use in dict.fromkeys(uses):
-        if (rule := rule_of(snapshot, use.image)) and not is_signed(known := _stored_verification(snapshot, use, rule)):
+        if (rule := trust_rule_for(snapshot, use.image)) and not is_signed(
+            known := _stored_verification(snapshot, use, rule)
+        ):
             yield use, rule, known
 
 
 def _stored_verification(snapshot: Snapshot, use: ImageUse, rule: TrustRuleSpec) -> Verification:
     if not use.is_verifiable:
         return Verification(result=Verification.RESULT_OWN_IMAGE if use.in_swarm else Verification.RESULT_UNPINNED)
-    stored = snapshot.table(kinds.VERIFIED_IMAGE).get(id_of(snapshot, use))
+    stored = snapshot.table(kinds.VERIFIED_IMAGE).get(verification_id(snapshot, use))
     if stored is None or (is_signed(stored.verification) and stored.verification.signer not in signers_of(rule)):
         return Verification()
     return stored.verification
@@ -75,11 +79,11 @@ def _stored_verification(snapshot: Snapshot, use: ImageUse, rule: TrustRuleSpec)
 
 def check_trust(snapshot: Snapshot, changes: Iterable[Change]) -> None:
     """Raises PermissionDenied if the changes would start an image against an enforced rule."""
-    for use, rule, known in violations(snapshot, images_added_by(snapshot, changes)):
+    for use, rule, known in find_trust_violations(snapshot, images_added_by(snapshot, changes)):
         enforce(rule, use.image, known)
 
 
-def uses_of(task: TaskSpec, service_id: str) -> list[ImageUse]:
+def images_of_task(task: TaskSpec, service_id: str) -> list[ImageUse]:
     return [ImageUse(each.image, each.image_digest, each.image_in_swarm, service_id) for each in image_users(task)]
 
 
@@ -91,8 +95,8 @@ def images_added_to(service: Service | None, task: TaskSpec) -> list[ImageUse]:
     service = service or Service()
     if task == service.spec.task:
         return []
-    present = uses_of(service.spec.task, service.id)
-    return [use for use in uses_of(task, service.id) if not use.digest or use not in present]
+    present = images_of_task(service.spec.task, service.id)
+    return [use for use in images_of_task(task, service.id) if not use.digest or use not in present]
 
 
 def images_added_by_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> list[ImageUse]:
@@ -124,19 +128,19 @@ def running_images(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse
         if not service.removing:
             revisions = {task.revision_id for task in snapshot.tasks.of_service(service.id) if is_live(task)}
             specs = (each.spec for each in snapshot.revisions.of_service(service.id) if each.id in revisions)
-            uses = [use for spec in (service.spec, *specs) for use in uses_of(spec.task, service.id)]
+            uses = [use for spec in (service.spec, *specs) for use in images_of_task(spec.task, service.id)]
             yield "service", service.spec.name, uses
     for plugin in snapshot.table(kinds.PLUGIN):
         if plugin.spec.enabled:
             yield "plugin", plugin.spec.name, [_plugin_image(plugin)]
 
 
-def needed_images(snapshot: Snapshot) -> Iterator[ImageUse]:
+def running_and_rollback_images(snapshot: Snapshot) -> Iterator[ImageUse]:
     """The images that run, and then those to which a rollback can return."""
     for _, _, uses in running_images(snapshot):
         yield from uses
     for revision in snapshot.revisions:
-        yield from uses_of(revision.spec.task, revision.service_id)
+        yield from images_of_task(revision.spec.task, revision.service_id)
     for release in snapshot.releases:
         for spec in release.contents.services:
-            yield from uses_of(spec.task, (snapshot.services.by_name(spec.name) or Service()).id)
+            yield from images_of_task(spec.task, (snapshot.services.by_name(spec.name) or Service()).id)

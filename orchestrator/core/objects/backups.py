@@ -13,14 +13,19 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.backups.schedule import Subject, backup_subjects, repository, why_backup_cannot_start
-from orchestrator.core.volumes.homes import is_lost
+from orchestrator.core.volumes.backups.schedule import (
+    Subject,
+    backup_repository,
+    objects_with_backups,
+    why_backup_cannot_start,
+)
+from orchestrator.core.volumes.primary_nodes import is_primary_lost
 
 
 def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
     """Raises NotFound or InvalidArgument unless the plan's secret has the credentials that its backup target needs."""
     if plan.target:
-        secret = repository(snapshot, plan).secret
+        secret = backup_repository(snapshot, plan).secret
         credentials(plan, secret)
         if not (
             is_text(secret) or _backup_subject_using(snapshot, plan.secret)
@@ -32,11 +37,11 @@ def _backup_subject_using(snapshot: Snapshot, secret: str) -> Subject | None:
     """A volume, a pattern or the swarm itself whose backups need the secret. A pattern is returned as a `Volume`."""
     patterns = (types.Volume(spec=each.spec) for each in snapshot.table(kinds.VOLUME_PATTERN))
     return next(
-        (each for each in chain(patterns, backup_subjects(snapshot)) if each.spec.backups.secret == secret), None
+        (each for each in chain(patterns, objects_with_backups(snapshot)) if each.spec.backups.secret == secret), None
     )
 
 
-def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.ClusterSpec, peer: Peer) -> None:
+def check_swarm_backup_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.ClusterSpec, peer: Peer) -> None:
     """Checks a change of the swarm's own backups.
 
     These backups contain the CA's key, so only a caller who may export that key may say where they go. Raises
@@ -61,7 +66,7 @@ def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.File
     Raises InvalidArgument, FailedPrecondition."""
     if _backup_subject_using(snapshot, old.name) and is_text(old.data):
         check_encoding(old.name, new.data)
-    for subject in backup_subjects(snapshot):
+    for subject in objects_with_backups(snapshot):
         plan, status = subject.spec.backups, subject.backup
         if plan.secret != old.name or new.data == old.data:
             continue
@@ -101,13 +106,13 @@ def volume_with_backups(snapshot: Snapshot, name: str) -> types.Volume:
 def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
     """The change that asks for a backup of the volume now. Raises FailedPrecondition."""
     changed = copy_of(volume_with_backups(snapshot, name))
-    if is_on_standby(snapshot.cluster) or is_lost(snapshot, changed) or changed.home.conflict:
+    if is_on_standby(snapshot.cluster) or is_primary_lost(snapshot, changed) or changed.home.conflict:
         raise FailedPrecondition(f'volume "{name}" cannot be backed up: {why_backup_cannot_start(snapshot, changed)}')
     changed.backup.requested += 1
     return [Update(changed)]
 
 
-def record_rewind(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]:
+def record_restore_from_backup(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]:
     """The change that records that the volume was restored from a backup. Raises FailedPrecondition."""
     changed = copy_of(volume_with_backups(snapshot, name))
     changed.rewind.CopyFrom(rewind)

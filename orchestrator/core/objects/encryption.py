@@ -8,7 +8,7 @@ from swarm.network.mesh import asks_for_encryption
 from swarm.v1.types_pb2 import ClusterSpec, NetworkSpec, Node
 
 from orchestrator.core.queries.tunnels import has_ipv6_tunnel
-from orchestrator.core.services.checks import mesh_port
+from orchestrator.core.services.checks import published_wireguard_port
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 
@@ -47,7 +47,7 @@ def _check_wireguard_ports_free(snapshot: Snapshot, what: str) -> None:
             "port; create a swarm with another --data-path-port"
         )
     for service in snapshot.services:
-        if not service.removing and (port := mesh_port(service.spec.ports)):
+        if not service.removing and (port := published_wireguard_port(service.spec.ports)):
             raise FailedPrecondition(
                 f'{what} cannot be encrypted: encryption needs port {port}/udp, which service "{service.spec.name}" '
                 "publishes; publish another port first"

@@ -7,7 +7,7 @@ from swarm.network.subnets import is_summary
 from swarm.specs.containers.stopping import stop_timeout
 from swarm.v1 import types_pb2
 
-from orchestrator.core.allocator.hosts import first_node_in_subnet, networks_of
+from orchestrator.core.allocator.hosts import first_node_in_subnet, host_networks_of
 from orchestrator.core.allocator.networks import is_encrypted
 from orchestrator.core.objects.encryption import check_encrypted_network
 from orchestrator.core.objects.in_use import check_removable
@@ -37,7 +37,7 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
                 f'subnet: network "{spec.name}": {spec.subnet} contains the address {address} of node '
                 f'"{node_name(node)}", which would become unreachable; choose another subnet, or let the swarm choose'
             )
-        for hidden, nodes in networks_of(() if spec.internal else snapshot.nodes).items():
+        for hidden, nodes in host_networks_of(() if spec.internal else snapshot.nodes).items():
             if hidden.overlaps(subnet) and not is_summary(hidden):
                 raise InvalidArgument(
                     f'subnet: network "{spec.name}": {spec.subnet} would hide {hidden}, a network of node '

@@ -29,9 +29,9 @@ from orchestrator.core.objects import backups, logins, sources, teams
 from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.objects.in_use import Uses, blocked_rollback_warnings, check_removable
 from orchestrator.core.queries.lookup import find
-from orchestrator.core.services.secret_variables import check_new_content
+from orchestrator.core.services.secret_variables import check_rotated_secret_variables
 from orchestrator.core.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
-from orchestrator.core.store.hidden import keep_hidden, values_at
+from orchestrator.core.store.hidden import keep_hidden_fields, values_at
 from orchestrator.validation import trust
 from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_OBJECT_NAME, MAX_SECRET_BYTES, check_file_spec
 from orchestrator.validation.sources import check_source_spec
@@ -127,7 +127,7 @@ PLAIN: dict[Kind[Any], Checks] = {
 
 def create_object(snapshot: Snapshot, kind: Kind[Any], spec: Packed, *, ids: IdSource) -> list[Change]:
     """Checks the spec, and creates an object of this kind. Raises InvalidArgument, AlreadyExists."""
-    created = kind.message(id=ids(), spec=spec_of(kind, spec))
+    created = kind.message(id=ids(), spec=unpack_spec(kind, spec))
     if kind.versioned:
         created.number = 1
     _check_spec(kind, created.spec)
@@ -152,8 +152,8 @@ def update_object(
             f"{request.version}); read it again and repeat"
         )
     changed = copy_of(stored)
-    changed.spec.CopyFrom(spec_of(kind, request.spec))
-    keep_hidden(changed, stored)
+    changed.spec.CopyFrom(unpack_spec(kind, request.spec))
+    keep_hidden_fields(changed, stored)
     if changed.spec.name != name:
         raise InvalidArgument(f'name: {kind.name} "{name}" cannot be renamed; create another')
     _check_spec(kind, changed.spec)
@@ -165,7 +165,7 @@ def update_object(
     return [Update(changed)] if changed != stored else []
 
 
-def update_on_request(
+def update_object_for_user(
     snapshot: Snapshot, kind: Kind[Any], request: control_pb2.UpdateObjectRequest, *, ids: IdSource
 ) -> list[Change]:
     """The changes for a user's request to update an object.
@@ -175,7 +175,7 @@ def update_on_request(
     changes = update_object(snapshot, kind, request, ids=ids)
     for change in changes:
         if isinstance(change, Create) and isinstance(change.object, Secret):
-            check_new_content(snapshot, change.object.spec)
+            check_rotated_secret_variables(snapshot, change.object.spec)
     return changes
 
 
@@ -191,7 +191,10 @@ def _make_usage_test(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
     keys = {(kind, version.id) for version in snapshot.table(kind).versions(obj.spec.name)}
 
     def uses(spec: ServiceSpec) -> bool:
-        named = [*kinds.references(spec.task), *((kinds.SECRET, each) for each in route_secrets(spec.routes))]
+        named = [
+            *kinds.references_in_task_spec(spec.task),
+            *((kinds.SECRET, each) for each in route_secrets(spec.routes)),
+        ]
         return any((of, each.id) in keys if each.id else (of, each.name) == (kind, obj.spec.name) for of, each in named)
 
     return uses
@@ -207,7 +210,7 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
     return [Remove(*kinds.key_of(each)) for each in (*versions, *PLAIN[kind].dependents(snapshot, obj))]
 
 
-def remove_on_request(snapshot: Snapshot, kind: Kind[Any], obj: Any, *, force: bool) -> list[Change]:
+def remove_object_for_user(snapshot: Snapshot, kind: Kind[Any], obj: Any, *, force: bool) -> list[Change]:
     """The changes for a user's request to remove an object.
 
     Without `force`, a user from an identity provider is only disabled. After a removal, the next login would create
@@ -217,7 +220,7 @@ def remove_on_request(snapshot: Snapshot, kind: Kind[Any], obj: Any, *, force: b
     return remove_object(snapshot, kind, obj)
 
 
-def spec_of(kind: Kind[Any], spec: Packed) -> Any:
+def unpack_spec(kind: Kind[Any], spec: Packed) -> Any:
     wanted = kind.message.DESCRIPTOR.fields_by_name["spec"].message_type
     if not spec.Is(wanted):
         raise InvalidArgument(f"spec: a {kind.name} needs a {wanted.name}, not {spec.TypeName() or 'nothing'}")

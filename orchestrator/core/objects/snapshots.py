@@ -20,7 +20,7 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.usage import holders_of, tasks_using
+from orchestrator.core.volumes.usage import nodes_with_current_files, tasks_by_node_and_volume
 
 
 class VolumeSnapshotPlan(NamedTuple):
@@ -28,19 +28,19 @@ class VolumeSnapshotPlan(NamedTuple):
     warnings: list[str]
 
 
-def ask_for_snapshots(release: Release, now: float) -> bool:
+def ask_for_volume_snapshots(release: Release, now: float) -> bool:
     """Notes in a one-way `release` that it needs volume snapshots. Returns whether it must wait for them."""
     if release.one_way and not release.restores and not release.HasField("snapshots"):
         # A new database's own volume snapshot may get the name of the current second.
         release.snapshots.at.seconds = int(now) - 1
-    return are_snapshots_due(release)
+    return are_volume_snapshots_due(release)
 
 
-def are_snapshots_due(release: Release) -> bool:
+def are_volume_snapshots_due(release: Release) -> bool:
     return release.state == RELEASE_STATE_PENDING and release.HasField("snapshots") and not release.snapshots.are_taken
 
 
-def plan_snapshots(snapshot: Snapshot, release: Release) -> VolumeSnapshotPlan:
+def plan_volume_snapshots(snapshot: Snapshot, release: Release) -> VolumeSnapshotPlan:
     """Decides which volume snapshots each node takes before a release.
 
     Raises SwarmError if a node cannot take its volume snapshots. Volumes without files on any node need none."""
@@ -85,8 +85,8 @@ def _nodes_with_current_files(snapshot: Snapshot, volume: str) -> list[types.Nod
 
     A node may run a task before it has reported the volume."""
     reporting = {node.id for node in snapshot.nodes.with_volume(volume)}
-    ids = {node.id for node in holders_of(snapshot, volume)} & reporting
-    for (node_id, name), tasks in tasks_using(snapshot).items():
+    ids = {node.id for node in nodes_with_current_files(snapshot, volume)} & reporting
+    for (node_id, name), tasks in tasks_by_node_and_volume(snapshot).items():
         if name == volume and any(task.status.state == types.TASK_STATE_RUNNING and is_wanted(task) for task in tasks):
             ids.add(node_id)
     return [snapshot.nodes[id_] for id_ in sorted(ids)]

@@ -6,16 +6,16 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 from orchestrator.core.images.tags import services_by_followed_tag
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams.builds import build_memory_limit
-from orchestrator.core.teams.sources import owner_id
+from orchestrator.core.teams.sources import owning_team_id
 from orchestrator.validation.capacity import MAX_SOURCES
 
 
 def set_team(snapshot: Snapshot, source: Source) -> None:
-    source.team_id = owner_id(snapshot, source.spec.name)
+    source.team_id = owning_team_id(snapshot, source.spec.name)
 
 
 def check_new(snapshot: Snapshot, spec: SourceSpec) -> None:
-    team_id = owner_id(snapshot, spec.name)
+    team_id = owning_team_id(snapshot, spec.name)
     if sum(each.team_id == team_id for each in snapshot.table(kinds.SOURCE)) >= MAX_SOURCES:
         raise ResourceExhausted(
             f"{MAX_SOURCES} stacks follow a repository already; remove a source with `swarmctl source rm`"

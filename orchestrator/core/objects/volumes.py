@@ -14,10 +14,10 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.objects.backups import check_secret
 from orchestrator.core.objects.in_use import check_unused
-from orchestrator.core.services.references import check_driver
+from orchestrator.core.services.references import check_volume_driver
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.single_writers import check_declaration
-from orchestrator.core.volumes.slots import local_volumes, nodes_last_using_volume
+from orchestrator.core.volumes.single_writers import check_single_writer_label
+from orchestrator.core.volumes.slots import local_volume_names, nodes_last_using_volume
 from orchestrator.core.volumes.usage import mounts_volume
 
 MAX_PATTERNS = 100  # the leader compares each volume with all of them
@@ -30,12 +30,12 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
     if not is_volume_name(spec.name):
         raise InvalidArgument(f"name: {spec.name!r} is too short; no task could mount this volume")
     check_secret(snapshot, spec.backups)
-    check_declaration(snapshot, spec)
+    check_single_writer_label(snapshot, spec)
     mounts = [each for one in snapshot.services for each in volume_mounts(one.spec.task) if each.source == spec.name]
     for mount in mounts:
-        check_driver(mount, spec)
+        check_volume_driver(mount, spec)
     if (spec.copies.count or spec.backups.target) and not spec.options:
-        check_one_primary(snapshot, spec.name)
+        check_one_primary_node(snapshot, spec.name)
     elif not is_directory(spec, *(mount.volume.spec for mount in mounts)):
         check_unused(
             snapshot, f'volume "{spec.name}" exists already: it', lambda user: mounts_volume(user.task, spec.name)
@@ -59,9 +59,9 @@ def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpe
             f'options: the driver and options of volume "{old.name}" cannot change; create another volume'
         )
     check_secret(snapshot, new.backups)
-    check_declaration(snapshot, new)
+    check_single_writer_label(snapshot, new)
     if new.copies.count or new.backups.target:
-        check_one_primary(snapshot, new.name)
+        check_one_primary_node(snapshot, new.name)
 
 
 def check_removal(snapshot: Snapshot, volume: types.Volume) -> None:
@@ -72,14 +72,14 @@ def check_removal(snapshot: Snapshot, volume: types.Volume) -> None:
         check_unused(snapshot, f'volume "{volume.spec.name}"', lambda user: mounts_volume(user.task, volume.spec.name))
 
 
-def check_one_primary(snapshot: Snapshot, name: str) -> None:
+def check_one_primary_node(snapshot: Snapshot, name: str) -> None:
     """Raises FailedPrecondition if several nodes have their own data under this volume name.
 
     Copies and backups need a single primary node."""
     primaries = {
         node_id
         for service in snapshot.services
-        if any(source == name or "{{" in source for source in local_volumes(snapshot, service.spec.task))
+        if any(source == name or "{{" in source for source in local_volume_names(snapshot, service.spec.task))
         for node_id in nodes_last_using_volume(snapshot, service, name)
     }
     if len(primaries) > 1:

@@ -5,7 +5,7 @@ from swarm.rules.task_causes import takes_calls
 from swarm.v1.types_pb2 import HostProblem, Node
 
 
-def lost_address(node: Node) -> HostProblem | None:
+def find_lost_address_problem(node: Node) -> HostProblem | None:
     """A connected node's report that its host no longer has the node's address, or None.
 
     This problem explains why other nodes cannot reach the node."""

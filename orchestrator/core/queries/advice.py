@@ -11,7 +11,7 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
 
 
-def origin_of(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
+def origin_of_settings(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
     """The stack of the object with these labels, and whether that stack is deployed from a Git repository."""
     stack = labels.get(STACK_LABEL, "")
     source = snapshot.table(kinds.SOURCE).by_name(stack)

@@ -26,7 +26,7 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.queries.pods import listed_sidecars, merged_pod_revision, pod_revision_of
+from orchestrator.core.queries.pods import merged_pod_revision, pod_revision_of, sidecar_revisions_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS
@@ -36,7 +36,7 @@ from orchestrator.core.store.task_table import slot_key
 
 
 @dataclass(frozen=True)
-class Claim:
+class SlotResourceClaim:
     """The resources and host ports of an exited task and its sidecars, which their slot keeps for its next task."""
 
     task: Task
@@ -45,18 +45,18 @@ class Claim:
     is_whole: bool  # False while a sidecar still holds its part
 
 
-def claim_of_exited(snapshot: Snapshot, exited: Task) -> Claim | None:
+def resource_claim_of_exited_task(snapshot: Snapshot, exited: Task) -> SlotResourceClaim | None:
     """The resources and ports that an exited task keeps on its node.
 
     None if the task had neither reservations nor host ports, or if it has low priority, as in a clone."""
     if (revision := snapshot.revisions.get(exited.revision_id)) is None:
         return None
-    sidecars = listed_sidecars(snapshot, exited).values()
+    sidecars = sidecar_revisions_of(snapshot, exited).values()
     stopped = [each for each in sidecars if not _sidecar_still_runs(snapshot, each.service_id, exited)]
     resources = merged_pod_revision(revision, stopped).spec.task.reservations
     if not (resources.ByteSize() or exited.host_ports) or has_low_priority(snapshot, exited.service_name):
         return None
-    return Claim(exited, resources, list(port_keys(exited.host_ports)), len(stopped) == len(sidecars))
+    return SlotResourceClaim(exited, resources, list(port_keys(exited.host_ports)), len(stopped) == len(sidecars))
 
 
 def _sidecar_still_runs(snapshot: Snapshot, sidecar_id: str, partner: Task) -> bool:
@@ -64,15 +64,15 @@ def _sidecar_still_runs(snapshot: Snapshot, sidecar_id: str, partner: Task) -> b
     return any(task.partner_id == partner.id and holds_node_resources(task) for task in slot)
 
 
-def claim_for_successor(snapshot: Snapshot, successor: Task) -> Claim | None:
+def resource_claim_for_successor(snapshot: Snapshot, successor: Task) -> SlotResourceClaim | None:
     """The resources and ports that the slot of an unplaced task keeps for it on the previous task's node.
 
     None if the slot keeps nothing, or if the previous task has not exited and so still holds them itself."""
-    last = None if successor.opens_slot else last_placed(snapshot, successor)
-    return None if last is None or holds_node_resources(last) else claim_of_exited(snapshot, last)
+    last = None if successor.opens_slot else last_placed_task(snapshot, successor)
+    return None if last is None or holds_node_resources(last) else resource_claim_of_exited_task(snapshot, last)
 
 
-def last_placed(snapshot: Snapshot, task: Task) -> Task | None:
+def last_placed_task(snapshot: Snapshot, task: Task) -> Task | None:
     """The newest task of this task's slot that got a node."""
     slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
     return next(filter(_was_placed, reversed(slot)), None)
@@ -82,13 +82,13 @@ def _was_placed(task: Task) -> bool:
     return bool(task.node_id) and task.status.state >= TASK_STATE_ASSIGNED
 
 
-def claims_on(snapshot: Snapshot, node_id: str) -> Iterator[Claim]:
+def resource_claims_on_node(snapshot: Snapshot, node_id: str) -> Iterator[SlotResourceClaim]:
     """The resources and ports that the node keeps for exited tasks whose replacements do not exist yet."""
     for revision_id, needs_more in snapshot.tasks.exited_groups(node_id):
         revision = snapshot.revisions.get(revision_id)
         if revision is not None and (needs_more or revision.spec.task.reservations.ByteSize()):
             for task in snapshot.tasks.in_exited_group(node_id, revision_id, needs_more):
-                if _gets_successor(snapshot, task) and (claim := claim_of_exited(snapshot, task)):
+                if _gets_successor(snapshot, task) and (claim := resource_claim_of_exited_task(snapshot, task)):
                     yield claim
 
 
@@ -106,7 +106,7 @@ def _gets_successor(snapshot: Snapshot, exited: Task) -> bool:
     return service.update_status.state in IN_PROGRESS or restart_at(exited, slot, policy) is not None
 
 
-def claims_for_rollback(snapshot: Snapshot, service: Service) -> Iterator[Claim]:
+def resource_claims_for_rollback(snapshot: Snapshot, service: Service) -> Iterator[SlotResourceClaim]:
     """The resources and ports that a rollback of the service would need, and that its update has freed.
 
     Each slot has at most one of these claims."""
@@ -123,12 +123,16 @@ def claims_for_rollback(snapshot: Snapshot, service: Service) -> Iterator[Claim]
     for _, slot in snapshot.tasks.slots(service.id):
         placed = list(filter(_was_placed, slot))
         replaced = [old for old, new in pairwise(placed) if was_replaced_by_update(old, new)]
-        claim = claim_of_exited(snapshot, replaced[-1]) if replaced and not holds_node_resources(replaced[-1]) else None
+        claim = (
+            resource_claim_of_exited_task(snapshot, replaced[-1])
+            if replaced and not holds_node_resources(replaced[-1])
+            else None
+        )
         if claim and (rest := _surplus_of_claim(snapshot, placed[-1], claim)):
             yield rest if placed[-1].node_id == claim.task.node_id else claim
 
 
-def _surplus_of_claim(snapshot: Snapshot, successor: Task, claim: Claim) -> Claim | None:
+def _surplus_of_claim(snapshot: Snapshot, successor: Task, claim: SlotResourceClaim) -> SlotResourceClaim | None:
     """The resources and ports that a slot has kept, but that its new task does not need. None if it needs them all."""
     pod = pod_revision_of(snapshot, successor)
     old, new = claim.resources, pod.spec.task.reservations if pod else Resources()
@@ -145,6 +149,6 @@ def _surplus_of_claim(snapshot: Snapshot, successor: Task, claim: Claim) -> Clai
     return replace(claim, resources=rest, ports=ports) if rest.ByteSize() or ports else None
 
 
-def claim_order(claim: Claim) -> tuple[int, str]:
+def claim_sort_key(claim: SlotResourceClaim) -> tuple[int, str]:
     """Sorts exited tasks whose slots want to keep the same resources. The newest comes first: it held them last."""
     return -claim.task.meta.created_index, claim.task.id

@@ -22,16 +22,16 @@ from swarm.v1.routes_pb2 import Route
 from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.store import kinds
 from orchestrator.core.store.snapshot import Snapshot
 
 type RoutesByTaskPath = Mapping[str, Sequence[Route]]  # routes of production, by the path that the tasks get
 
 
-def spec_with_served_routes(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
+def spec_with_effective_routes(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
     """The spec with the routes that the proxies serve. In a clone, these have the original stack's access guards."""
-    clone = clone_owning(snapshot, spec.name)
+    clone = find_owning_clone(snapshot, spec.name)
     if clone is None:
         return spec
     return with_routes(spec, [each for route in spec.routes for each in _guarded_routes(snapshot, clone, spec, route)])

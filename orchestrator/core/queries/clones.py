@@ -19,7 +19,7 @@ def stack_named(snapshot: Snapshot, name: str) -> Stack:
     return snapshot.table(kinds.STACK).by_name(name) or Stack()
 
 
-def clone_owning(snapshot: Snapshot, name: str) -> Stack | None:
+def find_owning_clone(snapshot: Snapshot, name: str) -> Stack | None:
     """The cloned stack to which the service, volume or other object of this name belongs. None if it is in no clone.
 
     A clone owns all names that begin with `STACK_`. So no change of a label takes a service out of it.
@@ -35,7 +35,7 @@ def original_domains(snapshot: Snapshot, clone: Stack) -> set[str]:
     return {route.domain for spec in specs for route in spec.routes}
 
 
-def is_filled(clone: StackCopy) -> bool:
+def are_clone_volumes_filled(clone: StackCopy) -> bool:
     """Whether all volumes of the clone have received the original's data."""
     return all(volume.is_filled for volume in clone.volumes)
 

@@ -8,7 +8,7 @@ from swarm.rules.task_causes import started_with_closed_port
 from swarm.v1.types_pb2 import TASK_CAUSE_ROUTE_CLOSED, Service, Task
 
 
-def has_closed_port(service: Service, task: Task) -> bool:
+def has_route_to_closed_port(service: Service, task: Task) -> bool:
     """Whether the task started without listening on the port of a route, and the routes have not been corrected since."""
     return started_with_closed_port(task.status) and not _listens_on_all_route_ports(service, task)
 

@@ -4,7 +4,7 @@ from swarm.basics.names import PROMETHEUS_SERVICE, STACK_LABEL
 from swarm.specs.promql import Scope
 from swarm.v1.types_pb2 import Alert, Service
 
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.queries.scraping import NO_STACK
 from orchestrator.core.store import Snapshot
 
@@ -14,7 +14,7 @@ def has_monitoring(snapshot: Snapshot) -> bool:
     return service is not None and not service.removing
 
 
-def scope_of(snapshot: Snapshot, service: Service) -> Scope:
+def promql_scope_of(snapshot: Snapshot, service: Service) -> Scope:
     """The series that the service's PromQL expressions may read: those of its stack, or else only its own.
 
     An administrator may put a team's service into a stack that the team does not own. That service reads only its own
@@ -27,6 +27,6 @@ def scope_of(snapshot: Snapshot, service: Service) -> Scope:
 
 def active_alerts(snapshot: Snapshot, service: Service) -> list[Alert]:
     """The alerts that are evaluated. Clones and stopped services have none."""
-    if not service.spec.alerts or service.removing or service.stopped or clone_owning(snapshot, service.spec.name):
+    if not service.spec.alerts or service.removing or service.stopped or find_owning_clone(snapshot, service.spec.name):
         return []
     return list(service.spec.alerts)

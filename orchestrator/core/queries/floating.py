@@ -16,14 +16,14 @@ from orchestrator.core.store.snapshot import Snapshot
 _LOOPBACK = IPv4Address("127.0.0.1")
 
 
-def why_not_candidate(node: Node) -> str:
+def why_cannot_hold_floating_address(node: Node) -> str:
     """Why a proxy node cannot hold a floating address. Empty if it can.
 
     A node that is down stays a candidate, because perhaps only its swarmd has stopped."""
     return "it is behind NAT" if node.behind_nat else ""
 
 
-def election_of(snapshot: Snapshot) -> Election | None:
+def floating_address_election(snapshot: Snapshot) -> Election | None:
     """The settings with which the proxy nodes elect the one that holds the floating addresses.
 
     None if there are no floating addresses. Also None while a restored swarm is on standby, because the original swarm
@@ -32,7 +32,9 @@ def election_of(snapshot: Snapshot) -> Election | None:
     if cluster is None or not cluster.spec.proxy.addresses or is_on_standby(cluster):
         return None
     proxy = cluster.spec.proxy
-    candidates = (node for node in snapshot.nodes if is_proxy_node(cluster, node) and not why_not_candidate(node))
+    candidates = (
+        node for node in snapshot.nodes if is_proxy_node(cluster, node) and not why_cannot_hold_floating_address(node)
+    )
     secret = snapshot.table(kinds.SECRET).by_name(proxy.address_secret)
     return Election(
         addresses=proxy.addresses,

@@ -27,7 +27,7 @@ def is_isolated_node(snapshot: Snapshot, node_id: str) -> bool:
     return first is not None and node_id in snapshot.nodes and snapshot.nodes[node_id].number >= first
 
 
-def is_from_original(snapshot: Snapshot, meta: Meta) -> bool:
+def is_from_original_swarm(snapshot: Snapshot, meta: Meta) -> bool:
     """Whether the swarm is restored and isolated, and the object was created by the original swarm.
 
     Tasks may fail here only because they cannot reach the outside. So their failure says nothing about an update that

@@ -46,7 +46,7 @@ def find_node(snapshot: Snapshot, reference: str, *, to_remove: bool = False) ->
     A host chooses its own name, so it must not be able to pose as another node. So a name stays ambiguous if the other
     node went down more than REJOIN_MARGIN seconds after this one joined. And a short id wins over a name."""
     named = snapshot.nodes.named(reference)
-    if named and len(reference) >= SHORT_ID_LENGTH and snapshot.nodes.with_prefix(reference):
+    if named and len(reference) >= SHORT_ID_LENGTH and snapshot.nodes.with_id_prefix(reference):
         named = ()
     down = [node for node in named if node.status.state == types_pb2.NODE_STATE_DOWN]
     fitting = down if to_remove else [node for node in named if node not in down]
@@ -107,7 +107,7 @@ def _find_unique[ObjectT: StoreObject](
     exact = table.get(reference)
     if exact is not None:
         return exact
-    found = named or table.with_prefix(reference)
+    found = named or table.with_id_prefix(reference)
     if len(found) == 1:
         return found[0]
     if not found:

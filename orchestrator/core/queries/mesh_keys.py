@@ -12,7 +12,7 @@ from orchestrator.core.queries.task_networks import needs_ingress, networks_of
 from orchestrator.core.store.snapshot import Snapshot
 
 
-class KeyNeed(NamedTuple):
+class RequiredMeshKey(NamedTuple):
     """The generation of WireGuard key that a node must have, and the name of the encrypted network that requires it."""
 
     generation: int
@@ -22,14 +22,14 @@ class KeyNeed(NamedTuple):
         return any(key.generation == self.generation for key in node.description.mesh.peer.keys)
 
 
-def key_for_network(snapshot: Snapshot, network: Network | None) -> KeyNeed | None:
+def mesh_key_for_network(snapshot: Snapshot, network: Network | None) -> RequiredMeshKey | None:
     """The WireGuard key that a node needs for this network. None if the network is not encrypted."""
     if network is None or not network.encrypted or snapshot.cluster is None:
         return None
-    return KeyNeed(sending_generation(snapshot.cluster.mesh.step), network.spec.name)
+    return RequiredMeshKey(sending_generation(snapshot.cluster.mesh.step), network.spec.name)
 
 
-def key_for_tasks(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> KeyNeed | None:
+def mesh_key_for_tasks(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> RequiredMeshKey | None:
     """The WireGuard key that a node needs for the service's tasks with this spec.
 
     None if they join no encrypted network."""
@@ -37,7 +37,7 @@ def key_for_tasks(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> KeyNee
     service = snapshot.services.get(service_id)
     if service is not None and needs_ingress(service):
         networks.append(snapshot.networks.ingress())
-    return next(filter(None, (key_for_network(snapshot, network) for network in networks)), None)
+    return next(filter(None, (mesh_key_for_network(snapshot, network) for network in networks)), None)
 
 
 def cannot_encrypt(node: Node) -> bool:

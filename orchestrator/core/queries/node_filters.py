@@ -1,7 +1,7 @@
 """Decides whether a node can run a task, and explains why not.
 
-If there are several reasons against a node, only the first one is reported. `explain` turns the counts of all nodes
-into the sentence that `service ps` shows.
+If there are several reasons against a node, only the first one is reported. `explain_no_suitable_node` turns the counts of
+all nodes into the sentence that `service ps` shows.
 """
 
 import enum
@@ -28,8 +28,8 @@ from swarm.v1.types_pb2 import (
     TaskSpec,
 )
 
-from orchestrator.core.queries.mesh_keys import KeyNeed, key_for_tasks
-from orchestrator.core.queries.plugins import driver_on, plugins_of
+from orchestrator.core.queries.mesh_keys import RequiredMeshKey, mesh_key_for_tasks
+from orchestrator.core.queries.plugins import plugins_of, volume_driver_on_node
 from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.replica_volumes import exclusive_volumes
@@ -66,7 +66,7 @@ _UNAVAILABLE = {AVAILABILITY_DRAIN: Reason.DRAINED, AVAILABILITY_PAUSE: Reason.P
 
 @dataclass
 class Refusals:
-    """Counts the unsuitable nodes by reason, and collects details for `explain`."""
+    """Counts the unsuitable nodes by reason, and collects details for `explain_no_suitable_node`."""
 
     counts: dict[Reason, int] = field(default_factory=dict)
     most_memory: int = 0
@@ -83,7 +83,7 @@ class Refusals:
 
 
 @dataclass(frozen=True)
-class Demand:
+class NodeRequirements:
     """What the tasks of one revision of a service require of a node."""
 
     constraints: Sequence[Constraint]
@@ -91,19 +91,19 @@ class Demand:
     max_replicas_per_node: int
     version: Need  # an older agent would run the tasks without that field
     platforms: Sequence[Platform] = ()  # of the image; empty: unknown
-    key: KeyNeed | None = None  # if the tasks join an encrypted network
+    key: RequiredMeshKey | None = None  # if the tasks join an encrypted network
     plugins: Sequence[str] = ()  # of their volumes
     avoid: Sequence[Avoidance] = ()
     exclusive_volume: str = ""  # of a database; it is why a node may have only one replica
 
     @property
-    def static_needs(self) -> Hashable:
-        """A cache key of the requirements that `static_refusal` checks. Demands with equal keys accept the same nodes."""
+    def suitability_cache_key(self) -> Hashable:
+        """A cache key of the requirements that `why_node_is_unsuitable` checks. Equal keys accept the same nodes."""
         platforms = tuple(each.SerializeToString() for each in self.platforms)
         generation = self.key and self.key.generation
         return tuple(self.constraints), platforms, self.version.level, generation, tuple(self.plugins)
 
-    def static_refusal(self, node: Node, refusals: Refusals, *, has_data: bool = False) -> Reason | None:
+    def why_node_is_unsuitable(self, node: Node, refusals: Refusals, *, has_data: bool = False) -> Reason | None:
         """Why the node cannot run the tasks, or None. Only facts that placing tasks does not change are checked.
 
         `has_data` says that the task's data is on this node. A full disk is then accepted, because it is better for the
@@ -130,7 +130,7 @@ class Demand:
 
     def _check_volume_plugins(self, node: Node, refusals: Refusals) -> Reason | None:
         for name in self.plugins:
-            driver = driver_on(node, name)
+            driver = volume_driver_on_node(node, name)
             if not driver.ready:
                 refusals.missing_plugin = name
                 if driver.name and not refusals.plugin_error:
@@ -146,7 +146,7 @@ class Demand:
             return Reason.ENCRYPTION_ERROR
         return Reason.NO_KEY
 
-    def dynamic_refusal(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
+    def why_node_has_no_room(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
         """Why the node has no room for the task, or None: its resources or ports are taken, or a task is in the way.
 
         A node that fails this check also fails it for all later tasks of the group that is being placed."""
@@ -171,8 +171,8 @@ class Demand:
         return None
 
 
-def demand_of(spec: TaskSpec, key: KeyNeed | None = None) -> Demand:
-    return Demand(
+def requirements_of_spec(spec: TaskSpec, key: RequiredMeshKey | None = None) -> NodeRequirements:
+    return NodeRequirements(
         [parse_constraint(text) for text in spec.placement.constraints],
         spec.reservations,
         spec.placement.max_replicas_per_node,
@@ -183,9 +183,11 @@ def demand_of(spec: TaskSpec, key: KeyNeed | None = None) -> Demand:
     )
 
 
-def full_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
+def all_node_requirements(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> NodeRequirements:
     """All that a task spec requires of a node, including what the tasks' networks, volumes and team require."""
-    demand = replace(demand_of(spec, key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec))
+    demand = replace(
+        requirements_of_spec(spec, mesh_key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec)
+    )
     service = snapshot.services.get(service_id)
     if service and (ranges := [port for port in service.spec.ports if port.further_ports and not is_ingress(port)]):
         demand = replace(demand, version=max(demand.version, needed_level(ServiceSpec(ports=ranges))))
@@ -202,12 +204,12 @@ def full_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
     return replace(demand, constraints=[*demand.constraints, *map(parse_constraint, team.spec.constraints)])
 
 
-def explain_one(reason: Reason, refusals: Refusals, demand: Demand) -> str:
+def explain_unsuitable_node(reason: Reason, refusals: Refusals, demand: NodeRequirements) -> str:
     """Why one node was refused, for example `has too little memory (1 GiB wanted, 100 MiB free)`."""
     return reason.value[0] + _details_in_parentheses(reason, 1, refusals, demand)
 
 
-def explain(refusals: Refusals, demand: Demand) -> str:
+def explain_no_suitable_node(refusals: Refusals, demand: NodeRequirements) -> str:
     """Says why no node is suitable.
 
     For example `no suitable node: 2 nodes are drained, 1 node has too little memory (1 GiB wanted, 512 MiB free)`."""
@@ -220,13 +222,13 @@ def explain(refusals: Refusals, demand: Demand) -> str:
     return f"no suitable node: {', '.join(parts)}"
 
 
-def _details_in_parentheses(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> str:
+def _details_in_parentheses(reason: Reason, count: int, refusals: Refusals, demand: NodeRequirements) -> str:
     """The details, in parentheses, of why `count` nodes cannot run the task. Empty if the reason says it all."""
     detail = _describe_mismatch(reason, refusals, demand) or _describe_lack_of_room(reason, count, refusals, demand)
     return f" ({detail})" if detail else ""
 
 
-def _describe_mismatch(reason: Reason, refusals: Refusals, demand: Demand) -> str:
+def _describe_mismatch(reason: Reason, refusals: Refusals, demand: NodeRequirements) -> str:
     """Names the constraint, platform, feature, plugin or encryption key that the nodes lack. Empty for other reasons."""
     detail = ""
     match reason:
@@ -246,7 +248,7 @@ def _describe_mismatch(reason: Reason, refusals: Refusals, demand: Demand) -> st
     return detail
 
 
-def _describe_lack_of_room(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> str:
+def _describe_lack_of_room(reason: Reason, count: int, refusals: Refusals, demand: NodeRequirements) -> str:
     """Says which resources are too low on the `count` nodes, or which tasks are in the way. Empty for other reasons."""
     most = "" if count == 1 else "at most "
     match reason:

@@ -16,19 +16,19 @@ def plugins_of(snapshot: Snapshot, task: TaskSpec) -> list[str]:
     return sorted(set(map(plugin_of, specs)) - {""})
 
 
-def driver_on(node: Node, name: str) -> VolumeDriver:
+def volume_driver_on_node(node: Node, name: str) -> VolumeDriver:
     """The node's volume driver of this name, or an empty one."""
     return next((driver for driver in node.description.volume_drivers if driver.name == name), VolumeDriver())
 
 
-def states_on_nodes(snapshot: Snapshot, plugin: Plugin) -> list[PluginOnNode]:
+def plugin_states_on_nodes(snapshot: Snapshot, plugin: Plugin) -> list[PluginOnNode]:
     """The state of a managed plugin on each ready node."""
     ready = (node for node in snapshot.nodes if node.status.state == NODE_STATE_READY)
     return [_state_on_node(node, plugin) for node in sorted(ready, key=node_name)]
 
 
 def _state_on_node(node: Node, plugin: Plugin) -> PluginOnNode:
-    state, driver = PluginOnNode(node=node_name(node)), driver_on(node, driver_name(plugin.spec.name))
+    state, driver = PluginOnNode(node=node_name(node)), volume_driver_on_node(node, driver_name(plugin.spec.name))
     if not plugin.spec.enabled:
         state.pending = bool(driver.version)
     elif driver.version == plugin.meta.version and (driver.ready or driver.error):

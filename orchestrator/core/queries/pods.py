@@ -73,7 +73,7 @@ def sidecars_of(snapshot: Snapshot, service_id: str) -> Sequence[Service]:
     return pod.sidecars if pod is not None and pod.main.id == service_id else ()
 
 
-def main_of(snapshot: Snapshot, service_id: str) -> Service | None:
+def main_service_of(snapshot: Snapshot, service_id: str) -> Service | None:
     """The main service of a sidecar's pod. None unless the service is a sidecar in a pod."""
     pod = pod_of(snapshot, service_id)
     return pod.main if pod is not None and pod.main.id != service_id else None
@@ -118,16 +118,16 @@ def is_update_held(sidecar: Service) -> bool:
     return sidecar.waiting or is_paused(sidecar)
 
 
-def listed_sidecars(snapshot: Snapshot, task: Task) -> dict[str, ServiceRevision]:
+def sidecar_revisions_of(snapshot: Snapshot, task: Task) -> dict[str, ServiceRevision]:
     """The revisions of the sidecars that run beside this main task (`Task.sidecars`), by the ids of their services."""
     return {revision.service_id: revision for revision in filter(None, map(snapshot.revisions.get, task.sidecars))}
 
 
-def next_sidecars(snapshot: Snapshot, service_id: str, old: Task | None, *, is_update: bool) -> list[str]:
+def next_sidecar_revision_ids(snapshot: Snapshot, service_id: str, old: Task | None, *, is_update: bool) -> list[str]:
     """The ids of the sidecars' revisions (`Task.sidecars`) for the task that replaces `old`.
 
     A restart keeps the revisions of `old`. Only an update takes new ones, as it does for the main container."""
-    listed = {} if old is None else listed_sidecars(snapshot, old)
+    listed = {} if old is None else sidecar_revisions_of(snapshot, old)
     revision_ids = []
     for sidecar in sidecars_of(snapshot, service_id):
         if sidecar.id in listed and (is_update_held(sidecar) or not is_update):
@@ -170,7 +170,7 @@ def merged_pod_revision(revision: ServiceRevision, sidecars: Iterable[ServiceRev
 
 def planned_pod_revision(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
     """The task's revision, merged with those of all its service's sidecars, even of those that will start later."""
-    revision, listed = snapshot.revisions.get(task.revision_id), listed_sidecars(snapshot, task)
+    revision, listed = snapshot.revisions.get(task.revision_id), sidecar_revisions_of(snapshot, task)
     sidecars = sidecars_of(snapshot, task.service_id)
     return revision and merged_pod_revision(
         revision, (listed.get(each.id) or snapshot.revisions[each.revision_id] for each in sidecars)
@@ -180,4 +180,4 @@ def planned_pod_revision(snapshot: Snapshot, task: Task) -> ServiceRevision | No
 def pod_revision_of(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
     """The task's revision, merged with the revisions of the sidecars that the task lists (`Task.sidecars`)."""
     revision = snapshot.revisions.get(task.revision_id)
-    return revision and merged_pod_revision(revision, listed_sidecars(snapshot, task).values())
+    return revision and merged_pod_revision(revision, sidecar_revisions_of(snapshot, task).values())

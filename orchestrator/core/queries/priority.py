@@ -1,9 +1,9 @@
 """Says which services have low priority. `scheduler.preemption` explains what that means for their tasks. Pure."""
 
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.store import Snapshot
 
 
 def has_low_priority(snapshot: Snapshot, service_name: str) -> bool:
     """Whether the service's tasks must never keep another task off a node. That holds for the services of cloned stacks."""
-    return clone_owning(snapshot, service_name) is not None
+    return find_owning_clone(snapshot, service_name) is not None

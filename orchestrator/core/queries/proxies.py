@@ -20,7 +20,7 @@ def is_proxy_address(snapshot: Snapshot, address: str) -> bool:
     return snapshot.cluster is not None and any(is_proxy_node(snapshot.cluster, node) for node in nodes)
 
 
-def has_possible_impostor(snapshot: Snapshot, cluster: Cluster) -> bool:
+def could_worker_pose_as_proxy(snapshot: Snapshot, cluster: Cluster) -> bool:
     """Whether a worker could become a proxy by sending a false report about itself, for example a false host name."""
     forgeable = forgeable_constraints(cluster)
     others = [text for text in cluster.spec.proxy.constraints if text not in forgeable]

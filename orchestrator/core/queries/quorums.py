@@ -19,7 +19,7 @@ from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.templates import is_for_slot
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_DOWN, TASK_STATE_ASSIGNED, Service, Task
 
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.core.store.states import has_run, is_live, is_serving, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
@@ -84,38 +84,42 @@ def forms_quorum(snapshot: Snapshot, service: Service) -> bool:
     return quorum_of(service.spec) is not None and _can_have_members(snapshot, service)
 
 
-def peers_of(snapshot: Snapshot, service: Service) -> list[Service]:
+def services_replicating_data_of(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services whose tasks replicate this service's data. Empty for most services.
 
     These are the services of its quorum. Without a quorum, it is the service itself if it has a volume for each
     slot."""
     if quorum := quorum_of(service.spec):
-        return services_of(snapshot, quorum) if _can_have_members(snapshot, service) else []
+        return services_of_quorum(snapshot, quorum) if _can_have_members(snapshot, service) else []
     has_own_data = any(is_for_slot(mount.source) for mount in volume_mounts(service.spec.task))
     return [service] if has_own_data and _can_have_members(snapshot, service) else []
 
 
 def _can_have_members(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's tasks can be members of a quorum. Those of jobs, pods' sidecars and removed services cannot."""
-    return not service.removing and not is_job(service.spec) and main_of(snapshot, service.id) is None
+    return not service.removing and not is_job(service.spec) and main_service_of(snapshot, service.id) is None
 
 
 def all_quorums(snapshot: Snapshot) -> list[Quorum]:
     return sorted({quorum for service in snapshot.services if (quorum := quorum_of(service.spec))})
 
 
-def services_of(snapshot: Snapshot, quorum: Quorum) -> list[Service]:
+def services_of_quorum(snapshot: Snapshot, quorum: Quorum) -> list[Service]:
     """The services whose tasks are members of the quorum, sorted by name. Jobs and pods' sidecars are left out."""
     found = (each for each in snapshot.services.in_quorum(quorum) if _can_have_members(snapshot, each))
     return sorted(found, key=lambda each: each.spec.name)
 
 
-def members_of(snapshot: Snapshot, quorum: Quorum) -> list[QuorumMember]:
+def members_of_quorum(snapshot: Snapshot, quorum: Quorum) -> list[QuorumMember]:
     """The quorum's members, sorted by service. The slots of a stopped service are included, and are not healthy."""
-    return [member for service in services_of(snapshot, quorum) for member in members_in(snapshot, service)]
+    return [
+        member
+        for service in services_of_quorum(snapshot, quorum)
+        for member in quorum_members_in_service(snapshot, service)
+    ]
 
 
-def members_in(snapshot: Snapshot, service: Service) -> Iterator[QuorumMember]:
+def quorum_members_in_service(snapshot: Snapshot, service: Service) -> Iterator[QuorumMember]:
     """Yields a `QuorumMember` for each slot of the service, also for slots that have no task yet."""
     slots = dict(snapshot.tasks.slots(service.id))
     keys = [key for key, tasks in slots.items() if _slot_belongs_to_service(snapshot, service, tasks)]

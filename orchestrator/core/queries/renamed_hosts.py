@@ -10,7 +10,7 @@ from swarm.v1.types_pb2 import Node, Task
 MAX_FORMER_NAMES = 8
 
 
-def note_former_name(node: Node, name: str, now: float) -> None:
+def record_former_host_name(node: Node, name: str, now: float) -> None:
     """Adds `name` to the former names of `node`, unless its host still has that name."""
     if name not in ("", node.description.hostname):
         others = [each for each in node.former_names if each.name != name][1 - MAX_FORMER_NAMES :]
@@ -18,7 +18,7 @@ def note_former_name(node: Node, name: str, now: float) -> None:
         node.former_names.extend([*others, Node.FormerName(name=name, until=timestamp(now))])
 
 
-def was_named(node: Node, constraint: Constraint, since: float = 0.0) -> bool:
+def matches_former_host_name(node: Node, constraint: Constraint, since: float = 0.0) -> bool:
     """Whether the constraint asks for a name that the host has given up after the wall-clock time `since`."""
     names = (each.name.casefold() for each in node.former_names if seconds_of(each.until) >= since)
     return constraint.key == HOST_NAME and constraint.equal and constraint.value.casefold() in names
@@ -26,4 +26,4 @@ def was_named(node: Node, constraint: Constraint, since: float = 0.0) -> bool:
 
 def may_keep_task(node: Node, task: Task, constraint: Constraint) -> bool:
     """Whether the node meets the constraint, or met it under a host name that it has had since the task was created."""
-    return constraint.allows(node) or was_named(node, constraint, seconds_of(task.meta.created_at))
+    return constraint.allows(node) or matches_former_host_name(node, constraint, seconds_of(task.meta.created_at))

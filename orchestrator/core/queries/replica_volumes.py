@@ -19,7 +19,7 @@ from orchestrator.core.queries.volumes import mount_pins_tasks
 from orchestrator.core.store import Snapshot
 
 
-class Sharing(enum.Enum):
+class VolumeSharing(enum.Enum):
     """What the replicas of a service do with a volume whose name is the same for all of them."""
 
     SHARED = enum.auto()  # they run on its node
@@ -28,22 +28,22 @@ class Sharing(enum.Enum):
     UNDECLARED = enum.auto()  # the user must choose; only Docker's clients are not asked
 
 
-def sharing_of(snapshot: Snapshot, service: Service) -> Sharing:
+def volume_sharing_of(snapshot: Snapshot, service: Service) -> VolumeSharing:
     """Decides whether the service's replicas share their local volumes on one node, or each node has its own files."""
     spec, role = service.spec, role_of(snapshot, service)
     if role.is_database and not role.is_recorded:
-        return Sharing.EXCLUSIVE
+        return VolumeSharing.EXCLUSIVE
     if asks_for_own_volumes(spec):
-        return Sharing.SEPARATE
+        return VolumeSharing.SEPARATE
     if recorded := earlier_role_of(snapshot, service).replicas:
-        return Sharing.SHARED if recorded == EarlierRole.REPLICAS_SHARED else Sharing.SEPARATE
-    if not common_volumes(snapshot, spec):  # readers follow their volume
-        return Sharing.SEPARATE if names_slot(spec) or role.is_database else Sharing.SHARED
+        return VolumeSharing.SHARED if recorded == EarlierRole.REPLICAS_SHARED else VolumeSharing.SEPARATE
+    if not volumes_written_by_all_replicas(snapshot, spec):  # readers follow their volume
+        return VolumeSharing.SEPARATE if names_slot(spec) or role.is_database else VolumeSharing.SHARED
     is_labelled_no_database = label_of(spec, DATABASE_LABEL) is False
     return (
-        Sharing.SHARED
+        VolumeSharing.SHARED
         if is_labelled_no_database or (role.is_application and not names_slot(spec))
-        else Sharing.UNDECLARED
+        else VolumeSharing.UNDECLARED
     )
 
 
@@ -52,7 +52,7 @@ def has_several_tasks(service: Service) -> bool:
     return most_replicas(service.spec) > 1 or bool(service.canary.tasks)
 
 
-def common_volumes(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
+def volumes_written_by_all_replicas(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
     """The sorted names of the local volumes with data to which all replicas write.
 
     Names that still have a placeholder, such as the node's name, are left out."""
@@ -62,7 +62,7 @@ def common_volumes(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
 def exclusive_volumes(snapshot: Snapshot, service: Service) -> list[str]:
     """The sorted names of the volumes that keep the replicas of a database on different nodes. Empty for other services."""
     names = _volumes_shared_on_node(snapshot, service.spec) if has_several_tasks(service) else []
-    return names if names and sharing_of(snapshot, service) is Sharing.EXCLUSIVE else []
+    return names if names and volume_sharing_of(snapshot, service) is VolumeSharing.EXCLUSIVE else []
 
 
 def _volumes_shared_on_node(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:

@@ -40,7 +40,7 @@ def running_seconds(task: Task) -> float:
     return max(0.0, seconds_of(task.status.at) - seconds_of(task.status.running_since))
 
 
-def backoff(failures: int) -> float:
+def restart_backoff_seconds(failures: int) -> float:
     """Seconds to wait before the next restart: 0 after one failure, then 1, 2, 4 and so on up to 60."""
     return 0.0 if failures <= 1 else min(MAXIMUM_BACKOFF, 2.0 ** min(failures - 2, 10))
 
@@ -52,7 +52,7 @@ def restart_at(task: Task, slot: Sequence[Task], policy: RestartPolicy) -> float
     ended = seconds_of(task.status.recorded_at)
     if not allows_restart(task, slot, policy, ended):
         return None
-    delay = seconds_of(policy.delay) if policy.HasField("delay") else backoff(failures_in_a_row(task))
+    delay = seconds_of(policy.delay) if policy.HasField("delay") else restart_backoff_seconds(failures_in_a_row(task))
     return ended + delay
 
 

@@ -9,7 +9,7 @@ from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.core.store.states import is_confirmed_stopped, is_live
 
 
-def is_running(restore: StackRestore) -> bool:
+def is_restore_running(restore: StackRestore) -> bool:
     """Whether the restore of a stack has begun, and has neither finished nor failed."""
     return bool(restore.id) and restore.stage != StackRestore.STAGE_DONE and not restore.error
 
@@ -55,13 +55,13 @@ def describe_restore_wait(snapshot: Snapshot, stack: Stack) -> str:
     return f"the swarm has replaced the files of {some_of(left)}" if left else "its volumes have a node"
 
 
-def are_backups_read(snapshot: Snapshot, volume: str) -> bool:
+def are_backups_being_restored(snapshot: Snapshot, volume: str) -> bool:
     """Whether the restore of a stack, or a clone from backups, still needs a backup of this volume.
 
     The scheduled test restores of backups (*proofs*) use these clones."""
     for stack in snapshot.table(kinds.STACK):
         restore, clone = stack.restore, stack.copy
-        if is_running(restore) and any(each.name == volume for each in restore.volumes):
+        if is_restore_running(restore) and any(each.name == volume for each in restore.volumes):
             return True
         unfilled = (each.source for each in clone.volumes if not each.is_filled)
         if clone.from_backups and not clone.error and volume in unfilled:

@@ -17,7 +17,7 @@ from swarm.specs.storage.writers import has_writable_mount, writable_paths, writ
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.caches import find_cache_user
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.store import Snapshot
 
 _NAMES = {
@@ -104,7 +104,7 @@ def is_cache_mount(snapshot: Snapshot, mount: types.Mount) -> bool:
 
 def may_keep_data(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the service is no job, and has a writable mount or a `VOLUME` outside the system's paths."""
-    has_mount = has_writable_mount(service.spec) or snapshot.tasks.any_with_anonymous(service.id)
+    has_mount = has_writable_mount(service.spec) or snapshot.tasks.has_task_with_anonymous_volume(service.id)
     return has_mount and not is_job(service.spec)
 
 
@@ -143,7 +143,7 @@ def _original_of(snapshot: Snapshot, service: types.Service) -> types.Service:
     """The service from which this one was cloned, or else the service itself.
 
     A clone loses its domains and ports, so its role must be read from the original."""
-    if (clone := clone_owning(snapshot, service.spec.name)) is None:
+    if (clone := find_owning_clone(snapshot, service.spec.name)) is None:
         return service
     return snapshot.services.by_name(clone.copy.source + service.spec.name.removeprefix(clone.spec.name)) or service
 

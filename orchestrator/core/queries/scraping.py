@@ -19,14 +19,14 @@ NO_STACK = "-"  # the label `stack` of the series of a service that has none
 TARGET_LABELS = ("job", "instance", "service", "stack", "task", "task_id", "node", "port")
 
 
-class Scraping(NamedTuple):
+class ScrapeSettings(NamedTuple):
     """The ports and the path from which Prometheus reads the metrics of a service's tasks."""
 
     ports: tuple[int, ...]
     path: str  # with its query
 
 
-def scraping_of(service: types.Service) -> Scraping | None:
+def scrape_settings_of(service: types.Service) -> ScrapeSettings | None:
     """The ports and the path at which the service serves its metrics. None if it has no label `prometheus.port`.
 
     Raises InvalidArgument for an invalid label. The error's message continues a sentence that begins with "the
@@ -43,18 +43,18 @@ def scraping_of(service: types.Service) -> Scraping | None:
             f"has the label {PORT_LABEL}={text[:100]!r}, which must be a port, or up to {MAX_PORTS} with commas between them"
         )
     path = spec.labels.get(PATH_LABEL, spec.task.container.labels.get(PATH_LABEL)) or DEFAULT_PATH
-    return Scraping(tuple(dict.fromkeys(map(int, words))), "/" + path.removeprefix("/"))
+    return ScrapeSettings(tuple(dict.fromkeys(map(int, words))), "/" + path.removeprefix("/"))
 
 
 def has_scrape_label(service: types.Service) -> bool:
     return PORT_LABEL in service.spec.labels or PORT_LABEL in service.spec.task.container.labels
 
 
-def labelled_services(snapshot: Snapshot) -> Iterator[tuple[types.Service, Scraping]]:
+def services_with_scrape_label(snapshot: Snapshot) -> Iterator[tuple[types.Service, ScrapeSettings]]:
     """The services with a valid label `prometheus.port`, each with ports and path. `status` reports invalid labels."""
     for service in snapshot.services:
         with suppress(InvalidArgument):
-            if not service.removing and (scraping := scraping_of(service)):
+            if not service.removing and (scraping := scrape_settings_of(service)):
                 yield service, scraping
 
 

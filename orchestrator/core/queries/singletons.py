@@ -41,13 +41,13 @@ def gets_lease(snapshot: Snapshot, task: Task) -> bool:
 def awaited_predecessor(snapshot: Snapshot, task: Task) -> Task | None:
     """The oldest task that keeps this one from getting its lease."""
     return min(
-        (other for other in rival_tasks(snapshot, task) if _creation_order(other) < _creation_order(task)),
+        (other for other in mutually_exclusive_tasks(snapshot, task) if _creation_order(other) < _creation_order(task)),
         key=_creation_order,
         default=None,
     )
 
 
-def rival_tasks(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+def mutually_exclusive_tasks(snapshot: Snapshot, task: Task) -> Iterator[Task]:
     """The tasks that must not run together with this one, and may run now or later."""
     for other in (*_tasks_of_slot(snapshot, task), *_tasks_of_removed_services(snapshot, task)):
         if other.id != task.id and (may_hold_lease(other) if other.lease else _runs_without_lease(snapshot, other)):

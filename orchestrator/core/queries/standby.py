@@ -22,7 +22,7 @@ def is_on_standby(cluster: Cluster | None) -> bool:
     return cluster is not None and RESTORED_LABEL in cluster.spec.labels
 
 
-def may_serve_original(snapshot: Snapshot, node: Node) -> bool:
+def may_belong_to_original_swarm(snapshot: Snapshot, node: Node) -> bool:
     """Whether the swarm is on standby, and the node may still belong to the original swarm.
 
     That holds until the node has a session with the restored swarm. The managers must not call such a node."""

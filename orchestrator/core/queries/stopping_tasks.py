@@ -42,7 +42,7 @@ def stop_deadline(snapshot: Snapshot, task: Task) -> float:
     return seconds_of(task.meta.updated_at) + _max_seconds_to_stop(snapshot, task)
 
 
-def describe_deadline(snapshot: Snapshot, task: Task, now: float) -> str:
+def describe_stop_deadline(snapshot: Snapshot, task: Task, now: float) -> str:
     """How long the task may take to stop, for example `at most 10m, until 19:54:40 UTC`.
 
     The text has no countdown, so a command that prints each change to a pipe prints it only once."""

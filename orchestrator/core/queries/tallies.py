@@ -11,7 +11,7 @@ from swarm.specs.containers.cdi import offer_for
 from swarm.specs.networking.ports import PortKey, port_keys
 from swarm.v1.types_pb2 import Avoidance, GenericResource, Node, Resources, Task
 
-from orchestrator.core.queries.claims import Claim, claim_order, claims_on
+from orchestrator.core.queries.claims import SlotResourceClaim, claim_sort_key, resource_claims_on_node
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.store import Snapshot
 
@@ -96,7 +96,7 @@ class NodeTally:
         self.by_revision[task.revision_id] = self.by_revision.get(task.revision_id, 0) + 1
         self.host_ports |= dict.fromkeys(port_keys(task.host_ports), task.id)
 
-    def hold(self, claim: Claim) -> list[GenericResource] | None:
+    def hold(self, claim: SlotResourceClaim) -> list[GenericResource] | None:
         """Reserves the resources and ports that a slot keeps for its next task, and returns the generic resources.
 
         Returns None, and reserves nothing, if other tasks have taken them meanwhile."""
@@ -110,7 +110,7 @@ class NodeTally:
         self.host_ports |= dict.fromkeys(claim.ports, claim.task.id)
         return devices
 
-    def release(self, claim: Claim, devices: Iterable[GenericResource]) -> None:
+    def release(self, claim: SlotResourceClaim, devices: Iterable[GenericResource]) -> None:
         """Frees the resources and ports that `hold` has reserved for a slot's next task."""
         for each in devices:
             self.held.remove(each)
@@ -148,7 +148,7 @@ def tally_node(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
             continue
         made.held += task.resources
         made.host_ports |= dict.fromkeys(port_keys(task.host_ports), task.id)
-    for claim in sorted(claims_on(snapshot, node.id), key=claim_order):
+    for claim in sorted(resource_claims_on_node(snapshot, node.id), key=claim_sort_key):
         if claim.task.revision_id != without:
             made.hold(claim)
     return made

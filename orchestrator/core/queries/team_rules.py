@@ -6,7 +6,7 @@ These rules are not written into the spec, so a change of the team does not make
 from swarm.specs.teams.limits import task_limits
 from swarm.v1.types_pb2 import ServiceSpec, Task, TaskLimits
 
-from orchestrator.core.queries.clones import clone_egress, clone_owning, closed_egress
+from orchestrator.core.queries.clones import clone_egress, closed_egress, find_owning_clone
 from orchestrator.core.queries.isolated_nodes import is_isolated_node
 from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.validation.rehearsals import ANYWHERE
@@ -21,14 +21,14 @@ def constraints_of(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
 def limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
     """The limits that a service's tasks get from its team, and from the clone that it belongs to."""
     limits = team_limits_for(snapshot, service_name)
-    if stack := clone_owning(snapshot, service_name):
+    if stack := find_owning_clone(snapshot, service_name):
         limits.copies_host_paths = True
         if ANYWHERE not in stack.copy.egress:
             limits.egress.CopyFrom(clone_egress(stack.copy, limits.egress))
     return limits
 
 
-def limits_on(snapshot: Snapshot, node_id: str, of_service: TaskLimits) -> TaskLimits:
+def limits_on_node(snapshot: Snapshot, node_id: str, of_service: TaskLimits) -> TaskLimits:
     """The service's limits on this node. An isolated node of a restored swarm also blocks all outgoing connections."""
     if not is_isolated_node(snapshot, node_id):
         return of_service

@@ -2,7 +2,7 @@
 
 from swarm.v1.types_pb2 import Node
 
-SETTLED = 30.0  # seconds after a node's return in which all agents have tried it again
+TUNNEL_SETTLE_TIME = 30.0  # seconds after a node's return in which all agents have tried it again
 
 
 def tunnel_address(node: Node) -> str:
@@ -14,6 +14,6 @@ def has_ipv6_tunnel(node: Node) -> bool:
     return ":" in tunnel_address(node)
 
 
-def has_keys(node: Node) -> bool:
+def has_wireguard_keys(node: Node) -> bool:
     """Whether the node has reported its WireGuard keys."""
     return bool(node.description.mesh.peer.keys)

@@ -32,7 +32,7 @@ _WORDS = {
 }
 
 
-def set_status(
+def set_update_status(
     service: types.Service,
     state: types.UpdateState.ValueType,
     now: float,
@@ -59,15 +59,15 @@ def set_status(
 def end_rollback(service: types.Service, now: float) -> None:
     """Marks the rollback of `service`, which must be a copy, as completed. The status still says why the update failed."""
     state = types.UPDATE_STATE_ROLLBACK_COMPLETED
-    set_status(service, state, now, cause=service.update_status.cause, reason=service.update_status.reason)
+    set_update_status(service, state, now, cause=service.update_status.cause, reason=service.update_status.reason)
 
 
-def mark_completed(service: types.Service, now: float) -> None:
+def mark_update_completed(service: types.Service, now: float) -> None:
     """Marks the update or rollback of `service`, which must be a copy, as completed."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         end_rollback(service, now)
     else:
-        set_status(service, types.UPDATE_STATE_COMPLETED, now)
+        set_update_status(service, types.UPDATE_STATE_COMPLETED, now)
 
 
 def is_paused(service: types.Service) -> bool:

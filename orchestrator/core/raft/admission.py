@@ -62,7 +62,7 @@ async def leave_cluster(addresses: Iterable[str], tls: TlsMaterial, timeout: flo
     await _call_leader(addresses, tls, lambda stub, left: stub.Leave(pb.RaftLeaveRequest(), timeout=left), timeout)
 
 
-async def supported_level(address: str, tls: TlsMaterial, timeout: float) -> int:
+async def ask_supported_feature_level(address: str, tls: TlsMaterial, timeout: float) -> int:
     """The feature level that the manager at `address` supports. Raises Unavailable."""
     response = await _call_manager(
         address, tls, lambda stub, left: stub.List(pb.RaftListRequest(), timeout=left), timeout

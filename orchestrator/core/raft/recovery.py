@@ -27,7 +27,7 @@ from orchestrator.core.raft.snapshots import SnapshotDamaged, SnapshotFile, Snap
 
 
 @dataclass(frozen=True)
-class Recovery:
+class RecoveryResult:
     """The result of `force_new_cluster`: where the log ended, the manager that stays, and the managers that are dropped."""
 
     last_index: int
@@ -48,7 +48,7 @@ class SnapshotSummary:
 
 def force_new_cluster(
     state_directory: Path, member: Member, *, dry_run: bool, data_key: Path | bytes | None = None
-) -> Recovery:
+) -> RecoveryResult:
     """Makes `member` the only manager. Its process must be stopped.
 
     Raises FailedPrecondition if there is no log or `member` does not belong to it, and InternalError if files are
@@ -68,7 +68,7 @@ def force_new_cluster(
         if membership.member(current, member.node_id) is None:
             raise FailedPrecondition(f"node {member.node_id} was not a manager of this log; recover on one that was")
         lost = [m for m in current.members if m.node_id != member.node_id]
-        found = Recovery(
+        found = RecoveryResult(
             last_index=journal[-1][1],
             term=max(journal.getCurrentTerm(), journal[-1][2]),  # the snapshot may have a later term
             kept=member,
@@ -144,7 +144,7 @@ def inspect(path: Path) -> SnapshotSummary:
     return SnapshotSummary(snapshot.index, snapshot.term, _members_of(snapshot.configuration), size)
 
 
-def state_of(path: Path) -> Iterator[bytes]:
+def read_saved_state(path: Path) -> Iterator[bytes]:
     """Yields the state in a snapshot file, in chunks. May raise SnapshotDamaged midway, so call `inspect` first."""
     store = SnapshotStore(LocalDirectory(path.parent))
     return iter(store.chunks(store.read_header(path.name)))

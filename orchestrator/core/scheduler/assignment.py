@@ -22,8 +22,8 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.clones import closed_egress
 from orchestrator.core.queries.isolated_nodes import is_isolated_node
-from orchestrator.core.queries.node_filters import Refusals, explain_one, full_demand
-from orchestrator.core.queries.pods import listed_sidecars, pod_revision_of, sidecar_task
+from orchestrator.core.queries.node_filters import Refusals, all_node_requirements, explain_unsuitable_node
+from orchestrator.core.queries.pods import pod_revision_of, sidecar_revisions_of, sidecar_task
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId, forms_quorum, member_id
 from orchestrator.core.queries.tallies import NodeTally
@@ -53,7 +53,7 @@ class Assigner:
         self.tallies = self.cache.tallies
         self.displaced: set[str] = set()  # ids of the tasks with low priority that must stop
         self.at = timestamp(self.now)
-        self.demand = full_demand(self.snapshot, self.revision.service_id, self.revision.spec.task)
+        self.demand = all_node_requirements(self.snapshot, self.revision.service_id, self.revision.spec.task)
         service = self.snapshot.services.get(self.revision.service_id)
         has_quorum = service is not None and forms_quorum(self.snapshot, service)
         self.places = destination_nodes(self.snapshot, service) if service and has_quorum else {}
@@ -68,8 +68,8 @@ class Assigner:
         """Assigns a task to a given node. If the node cannot run it, adds the reason to `refusals` and returns None."""
         if self._was_planned_with_main_task(task, found):
             return self.assign(task, found)
-        static = self.demand.static_refusal(found.node, refusals, has_data=has_data)
-        reason = static or self.demand.dynamic_refusal(found, task, refusals)
+        static = self.demand.why_node_is_unsuitable(found.node, refusals, has_data=has_data)
+        reason = static or self.demand.why_node_has_no_room(found, task, refusals)
         if reason is None:
             return self.assign(task, found)
         if not static and (assigned := self.assign_as_successor(task, lambda other: other is found)) is not None:
@@ -99,7 +99,7 @@ class Assigner:
             return None
         return (
             None
-            if self.demand.dynamic_refusal(with_reserve_as_free(found), task, Refusals())
+            if self.demand.why_node_has_no_room(with_reserve_as_free(found), task, Refusals())
             else self.assign(task, found)
         )
 
@@ -143,7 +143,7 @@ class Assigner:
 
     def _pod_resources(self, task: Task) -> list[GenericResource]:
         """The generic resources that the task and its sidecars hold."""
-        sidecars = (sidecar_task(self.snapshot, id_, task) for id_ in listed_sidecars(self.snapshot, task))
+        sidecars = (sidecar_task(self.snapshot, id_, task) for id_ in sidecar_revisions_of(self.snapshot, task))
         return [resource for each in (task, *sidecars) if each is not None for resource in each.resources]
 
     def _assign_in_place_of_predecessor(self, task: Task, found: NodeTally, leaving: Task) -> Change:
@@ -154,11 +154,13 @@ class Assigner:
             # A stored desired state never goes back. The next round creates another task, which gets the place.
             return SetDesiredState(task.id, TASK_STATE_SHUTDOWN)
         refusals = Refusals()
-        reason = self.demand.dynamic_refusal(found, task, refusals)
+        reason = self.demand.why_node_has_no_room(found, task, refusals)
         prepared = copy_of(task)
         prepared.desired_state = TASK_STATE_READY
         if reason is not None:
-            prepared.stop_first_reason = f"{node_name(found.node)} {explain_one(reason, refusals, self.demand)}"
+            prepared.stop_first_reason = (
+                f"{node_name(found.node)} {explain_unsuitable_node(reason, refusals, self.demand)}"
+            )
         return self.assign(prepared, found, leaving)
 
     def assign(self, task: Task, found: NodeTally, leaving: Task | None = None) -> Change:
@@ -173,7 +175,9 @@ class Assigner:
         if is_isolated_node(self.snapshot, found.node.id):
             assigned.team_limits.egress.CopyFrom(closed_egress())
         assigned.inherited.extend(
-            each.volume for each in anonymous.inherited_by_task(self.snapshot, task) if each.node_id == found.node.id
+            each.volume
+            for each in anonymous.anonymous_volumes_inherited_by(self.snapshot, task)
+            if each.node_id == found.node.id
         )
         if self.places:
             self.places[member_id(task)] = self.members[member_id(task)] = found.node.id

@@ -12,15 +12,15 @@ from itertools import permutations
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Node, Task, TaskSpec
 
-from orchestrator.core.queries.node_filters import Refusals, full_demand
-from orchestrator.core.queries.quorums import members_of
+from orchestrator.core.queries.node_filters import Refusals, all_node_requirements
+from orchestrator.core.queries.quorums import members_of_quorum
 from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.scheduler.node_cache import NodeCache
 from orchestrator.core.store import Change, SetDesiredState, Snapshot
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.states import is_live, is_serving, is_unplaceable
 from orchestrator.core.store.task_table import slot_key
-from orchestrator.core.volumes.locations import locate
+from orchestrator.core.volumes.locations import locate_slot_data
 
 
 @dataclass
@@ -53,7 +53,7 @@ def _endangers_quorum(snapshot: Snapshot, tasks: Sequence[Task]) -> bool:
     service = snapshot.services.get(tasks[0].service_id)
     if service is None or (quorum := quorum_of(service.spec)) is None or not any(map(is_serving, tasks)):
         return False
-    return len(tasks) > 1 or not all(member.is_healthy for member in members_of(snapshot, quorum))
+    return len(tasks) > 1 or not all(member.is_healthy for member in members_of_quorum(snapshot, quorum))
 
 
 def _blocked_updates(
@@ -93,9 +93,11 @@ def _blocking_tasks_by_node(snapshot: Snapshot, update: _BlockedUpdate, *, of: _
 
 def would_fit_without_revision(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, revision_id: str) -> bool:
     """Whether `task` does not fit on the node now, but would if the tasks of this revision were gone."""
-    demand, location = full_demand(snapshot, task.service_id, spec), locate(snapshot, task, spec)
+    demand, location = all_node_requirements(snapshot, task.service_id, spec), locate_slot_data(snapshot, task, spec)
     only_node = task.node_id or (location.node_id if location and location.is_required else "")
-    if only_node not in ("", node.id) or demand.static_refusal(node, Refusals()):
+    if only_node not in ("", node.id) or demand.why_node_is_unsuitable(node, Refusals()):
         return False
-    is_refused = demand.dynamic_refusal(tally_node(snapshot, node), task, Refusals()) is not None
-    return is_refused and not demand.dynamic_refusal(tally_node(snapshot, node, without=revision_id), task, Refusals())
+    is_refused = demand.why_node_has_no_room(tally_node(snapshot, node), task, Refusals()) is not None
+    return is_refused and not demand.why_node_has_no_room(
+        tally_node(snapshot, node, without=revision_id), task, Refusals()
+    )

@@ -4,16 +4,16 @@ from collections.abc import Iterator, Sequence
 
 from swarm.v1.types_pb2 import Node, Task, Volume
 
-from orchestrator.core.queries.node_filters import Demand, Refusals
+from orchestrator.core.queries.node_filters import NodeRequirements, Refusals
 from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.scheduler.members import ranking_for_move
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.copies import can_receive, can_run, demands_on, sibling_volumes
-from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.homes import copies_of, users_of
+from orchestrator.core.volumes.copies import can_receive_volume, can_run_tasks, demands_of_volume_users, sibling_volumes
+from orchestrator.core.volumes.directories import directories_pinning_task
+from orchestrator.core.volumes.primary_nodes import copies_of, services_using_volume
 from orchestrator.core.volumes.slot_data import placeholder_task
-from orchestrator.core.volumes.slots import volumes_of
-from orchestrator.core.volumes.stranded import DataPlace, places_of
+from orchestrator.core.volumes.slots import volume_locations_of_slot
+from orchestrator.core.volumes.stranded import SlotDataLocation, slot_locations_of_volume
 
 
 def node_for_empty_volume(snapshot: Snapshot, volume: Volume) -> Node | None:
@@ -21,12 +21,12 @@ def node_for_empty_volume(snapshot: Snapshot, volume: Volume) -> Node | None:
 
     It prefers the node with the other data of these tasks, then one with room. Next it prefers one without their other
     replicas or quorum members, and one without files under this volume's name."""
-    name, demands = volume.spec.name, demands_on(snapshot, volume)
-    places = places_of(snapshot, name)
+    name, demands = volume.spec.name, demands_of_volume_users(snapshot, volume)
+    places = slot_locations_of_volume(snapshot, name)
     left = {each.data.node_id for each in places}
     tasks = [placeholder_task(each.service, each.data.slot) for each in places]
     leaving = [(task.service_id, task.slot) for task in tasks]
-    rankings = [ranking_for_move(snapshot, service, leaving) for service in users_of(snapshot, volume)]
+    rankings = [ranking_for_move(snapshot, service, leaving) for service in services_using_volume(snapshot, volume)]
     beside = set(_nodes_with_other_data(snapshot, volume, places)) - left
     holders = {node.id for node in snapshot.nodes.with_volume(name)}
     with_copy = {copy.node.id for copy in copies_of(snapshot, volume)}
@@ -38,19 +38,21 @@ def node_for_empty_volume(snapshot: Snapshot, volume: Volume) -> Node | None:
         return node.id not in beside, node.id in left, is_full, crowding, node.id in holders, found.tasks, node.id
 
     able = (
-        node for node in snapshot.nodes if can_receive(node) and can_run(node, demands) and node.id not in with_copy
+        node
+        for node in snapshot.nodes
+        if can_receive_volume(node) and can_run_tasks(node, demands) and node.id not in with_copy
     )
     return min(able, key=rank, default=None)
 
 
-def has_room(snapshot: Snapshot, node: Node, demand: Demand, task: Task) -> bool:
-    return demand.dynamic_refusal(tally_node(snapshot, node), task, Refusals()) is None
+def has_room(snapshot: Snapshot, node: Node, demand: NodeRequirements, task: Task) -> bool:
+    return demand.why_node_has_no_room(tally_node(snapshot, node), task, Refusals()) is None
 
 
-def _nodes_with_other_data(snapshot: Snapshot, volume: Volume, places: Sequence[DataPlace]) -> Iterator[str]:
+def _nodes_with_other_data(snapshot: Snapshot, volume: Volume, places: Sequence[SlotDataLocation]) -> Iterator[str]:
     """The nodes where these slots have their other volumes and directories."""
     yield from (each.home.promoted_node_id or each.home.node_id for each in sibling_volumes(snapshot, volume))
     for place in places:
         task = placeholder_task(place.service, place.data.slot)
-        yield from (each.node_id for each in volumes_of(snapshot, task, place.service.spec.task))
-        yield from (each.data.node_id for each in directories_of(snapshot, task))
+        yield from (each.node_id for each in volume_locations_of_slot(snapshot, task, place.service.spec.task))
+        yield from (each.data.node_id for each in directories_pinning_task(snapshot, task))

@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.isolated_nodes import nodes_refusing_task
-from orchestrator.core.queries.node_filters import Refusals, explain, explain_one
+from orchestrator.core.queries.node_filters import Refusals, explain_no_suitable_node, explain_unsuitable_node
 from orchestrator.core.scheduler.assignment import Assigner
 from orchestrator.core.scheduler.placement import Placement
 from orchestrator.core.store import Change, Update, copy_of
@@ -32,25 +32,30 @@ from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.admission import why_node_lacks_task_data
-from orchestrator.core.volumes.anonymous_waits import waits_for_last_write
+from orchestrator.core.volumes.anonymous_waits import why_waits_for_last_write
 from orchestrator.core.volumes.companions import Companions
-from orchestrator.core.volumes.contents import awaited_node
-from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.homes import set_primary, volumes_with_primary
-from orchestrator.core.volumes.locations import Location, SharedVolumes, awaited_anonymous, locate
+from orchestrator.core.volumes.contents import node_yet_to_report_volumes
+from orchestrator.core.volumes.directories import directories_pinning_task
+from orchestrator.core.volumes.locations import (
+    DataLocation,
+    SharedVolumes,
+    locate_awaited_anonymous_volumes,
+    locate_slot_data,
+)
+from orchestrator.core.volumes.primary_nodes import set_primary, volumes_with_primary
 from orchestrator.core.volumes.shared_storage import why_waits_for_old_writer
 from orchestrator.core.volumes.slots import (
-    local_volumes,
+    local_volume_names,
 )
 from orchestrator.core.volumes.waits import (
     REMOVED,
     status_for_location,
-    why_missing,
-    why_not_on_primary,
-    why_undecided,
+    why_cannot_start_on_primary,
+    why_volume_state_is_unknown,
+    why_waits_for_missing_files,
     why_waits_for_removed_node,
 )
-from orchestrator.core.volumes.writers import OldWriters
+from orchestrator.core.volumes.writers import StoppingWriters
 
 
 @dataclass
@@ -60,7 +65,7 @@ class RevisionGroup:
     assigner: Assigner
     sharing: Companions
     new_primaries: dict[str, Volume]  # the volumes that got their first primary node in this step; it adds to them
-    writers: OldWriters
+    writers: StoppingWriters
 
     def __post_init__(self) -> None:
         self.snapshot, self.now, self.cache = self.assigner.snapshot, self.assigner.now, self.assigner.cache
@@ -86,7 +91,10 @@ class RevisionGroup:
         yield from self._veto_unsafe_assignments(others, self._place_near_data_or_anywhere(others))
 
     def _depends_on_anonymous_volume(self, task: Task) -> bool:
-        return bool(anonymous.inherited_by_task(self.snapshot, task) or waits_for_last_write(self.snapshot, task))
+        return bool(
+            anonymous.anonymous_volumes_inherited_by(self.snapshot, task)
+            or why_waits_for_last_write(self.snapshot, task)
+        )
 
     def _volumes_with_primary(self, task: Task) -> list[Volume]:
         found = volumes_with_primary(self.snapshot, self.spec, task.service_name, task.slot)
@@ -97,8 +105,8 @@ class RevisionGroup:
         """Why tasks with volumes must wait after a recovery of the swarm: a node has yet to report its volumes.
 
         Empty if they need not wait."""
-        has_volumes = any(local_volumes(self.snapshot, self.spec, with_fresh=False))
-        awaited = awaited_node(self.snapshot) if has_volumes else None
+        has_volumes = any(local_volume_names(self.snapshot, self.spec, with_fresh=False))
+        awaited = node_yet_to_report_volumes(self.snapshot) if has_volumes else None
         return "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
 
     def _why_task_must_wait(self, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
@@ -107,10 +115,10 @@ class RevisionGroup:
             return Waiting(message)
         return (
             why_waits_for_old_writer(self.snapshot, task, self.spec)
-            or waits_for_last_write(self.snapshot, task)
+            or why_waits_for_last_write(self.snapshot, task)
             or why_waits_for_removed_node(self.snapshot, task, self.spec)
-            or why_undecided(self.snapshot, volumes)
-            or why_not_on_primary(self.snapshot, task, [each for each in volumes if each.home.node_id])
+            or why_volume_state_is_unknown(self.snapshot, volumes)
+            or why_cannot_start_on_primary(self.snapshot, task, [each for each in volumes if each.home.node_id])
         )
 
     def _place_and_set_primary_node(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
@@ -150,9 +158,11 @@ class RevisionGroup:
         else:
             yield from self.placement.place_anywhere(free)
 
-    def _locate_data(self, task: Task) -> Location | None:
+    def _locate_data(self, task: Task) -> DataLocation | None:
         shared_on = self._nodes_sharing_volumes(task) if self.sharing.linked.ids else ()
-        return locate(self.snapshot, task, self.spec, self.now, new_primaries=self.new_primaries, shared_on=shared_on)
+        return locate_slot_data(
+            self.snapshot, task, self.spec, self.now, new_primaries=self.new_primaries, shared_on=shared_on
+        )
 
     def _nodes_sharing_volumes(self, task: Task) -> list[str]:
         """The ids of the best nodes for a task that shares volumes with other services: the nodes where those run.
@@ -173,7 +183,7 @@ class RevisionGroup:
         best = [found.node.id for found in allowed if self.sharing.sharing_penalty(found) == nearest]
         return best or ([home] if home else [])
 
-    def _assign_to_data_node(self, task: Task, location: Location) -> Generator[Change, None, bool]:
+    def _assign_to_data_node(self, task: Task, location: DataLocation) -> Generator[Change, None, bool]:
         """Assigns a task to the node with its data, or lets it wait for that node. Returns False if any node will do."""
         if isinstance(location.data, SlotData | None) and (
             waiting := self._why_data_is_missing(task, location.node_id)
@@ -186,11 +196,11 @@ class RevisionGroup:
                 yield assigned
                 return True
         if location.is_required:
-            reasons = (explain_one(reason, refusals, self.assigner.demand) for reason in refusals.counts)
+            reasons = (explain_unsuitable_node(reason, refusals, self.assigner.demand) for reason in refusals.counts)
             yield from self.assigner.leave_pending(task, self._wait_for_data_node(location, next(reasons, REMOVED)))
         return location.is_required
 
-    def _wait_for_data_node(self, location: Location, why: str) -> Waiting:
+    def _wait_for_data_node(self, location: DataLocation, why: str) -> Waiting:
         self.wakes.append(location.awaited_until)
         return status_for_location(self.snapshot, self.spec, location, why)
 
@@ -206,13 +216,13 @@ class RevisionGroup:
         ) is not None:
             return [assigned]
         return self.assigner.leave_pending(
-            task, Waiting(explain(refusals, self.assigner.demand), TASK_CAUSE_NO_SUITABLE_NODE)
+            task, Waiting(explain_no_suitable_node(refusals, self.assigner.demand), TASK_CAUSE_NO_SUITABLE_NODE)
         )
 
     def _why_data_is_missing(self, task: Task, node_id: str) -> Waiting | None:
         node = self.snapshot.nodes[node_id]
         is_up = node.status.state == NODE_STATE_READY  # the remedies need the node
-        return why_missing(self.snapshot, task, self.spec, node) if is_up else None
+        return why_waits_for_missing_files(self.snapshot, task, self.spec, node) if is_up else None
 
     def _veto_unsafe_assignments(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
         """Yields the changes, but leaves a task pending if it must not start or use its volumes on the chosen node."""
@@ -228,13 +238,13 @@ class RevisionGroup:
                     self.cache.touch(assigned.node_id)  # its tally has counted the task
                     yield from self.assigner.leave_pending(waiting[assigned.id], refusal)
                     continue
-                directories = (each.data for each in directories_of(self.snapshot, assigned))
+                directories = (each.data for each in directories_pinning_task(self.snapshot, assigned))
                 assigned.expected_directories.extend(each.name for each in directories if each.hostname)
             yield change
 
     def _why_apart_from_anonymous_volumes(self, assigned: Task) -> Waiting | None:
         """Why the task must wait, if it was assigned to another node than the one with its anonymous volumes."""
-        for location in awaited_anonymous(self.snapshot, assigned, self.now):
+        for location in locate_awaited_anonymous_volumes(self.snapshot, assigned, self.now):
             if location.node_id != assigned.node_id:
                 why = f"is not {self.snapshot.nodes.name_of(assigned.node_id)}, where it must run"
                 return self._wait_for_data_node(location, why)

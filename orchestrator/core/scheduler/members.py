@@ -11,15 +11,21 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 
 from swarm.v1.types_pb2 import Node, Service
 
-from orchestrator.core.queries.quorums import MemberId, QuorumMember, forms_quorum, members_in, peers_of
-from orchestrator.core.scheduler.spread import Spread
+from orchestrator.core.queries.quorums import (
+    MemberId,
+    QuorumMember,
+    forms_quorum,
+    quorum_members_in_service,
+    services_replicating_data_of,
+)
+from orchestrator.core.scheduler.spread import TaskSpread
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import zone_of
-from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.primary_nodes import volumes_with_primary
 
 
-def destination_of(snapshot: Snapshot, member: QuorumMember) -> str:
+def destination_node_of(snapshot: Snapshot, member: QuorumMember) -> str:
     """The id of the node where a quorum's member will be when any move of it has ended. Empty if it has no node yet."""
     spec = member.service.spec
     for volume in volumes_with_primary(snapshot, spec.task, spec.name, member.slot):
@@ -30,8 +36,12 @@ def destination_of(snapshot: Snapshot, member: QuorumMember) -> str:
 
 def destination_nodes(snapshot: Snapshot, service: Service) -> dict[MemberId, str]:
     """The id of the node where each slot of the service, and of its quorum's other services, will be after any move."""
-    members = (member for peer in peers_of(snapshot, service) for member in members_in(snapshot, peer))
-    return {member.id: destination_of(snapshot, member) for member in members}
+    members = (
+        member
+        for peer in services_replicating_data_of(snapshot, service)
+        for member in quorum_members_in_service(snapshot, peer)
+    )
+    return {member.id: destination_node_of(snapshot, member) for member in members}
 
 
 class QuorumMemberCounts:
@@ -57,5 +67,5 @@ def ranking_for_move(
     places = destination_nodes(snapshot, service)
     crowds = QuorumMemberCounts(snapshot, places if forms_quorum(snapshot, service) else {}, leaving)
     replicas = (node_id for id_, node_id in places.items() if node_id and id_[0] == service.id and id_ not in leaving)
-    spread = Spread(snapshot, service.spec.task.placement.spread, replicas)
+    spread = TaskSpread(snapshot, service.spec.task.placement.spread, replicas)
     return lambda node: [*crowds.on_node_and_in_zone(node), *spread.crowding(node)]

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from swarm.v1.types_pb2 import GenericResource
 
-from orchestrator.core.queries.claims import Claim
-from orchestrator.core.queries.node_filters import Demand, Refusals
+from orchestrator.core.queries.claims import SlotResourceClaim
+from orchestrator.core.queries.node_filters import NodeRequirements, Refusals
 from orchestrator.core.queries.tallies import NodeTally, tally_node
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
@@ -29,7 +29,7 @@ STEP = "the scheduler"
 class HeldReservation(NamedTuple):
     """A reservation that is subtracted from a node's free resources at present, and the devices that it has got."""
 
-    claim: Claim
+    claim: SlotResourceClaim
     devices: list[GenericResource]
 
 
@@ -117,7 +117,7 @@ class NodeCache:
         for _, outdated in self._trees.values():
             outdated.add(node_id)
 
-    def hold_reservation(self, claim: Claim) -> HeldReservation | None:
+    def hold_reservation(self, claim: SlotResourceClaim) -> HeldReservation | None:
         """Subtracts a reservation from its node's free resources. Returns None if the node is gone or lacks them."""
         found = self.tallies.get(claim.task.node_id)
         if found is None or (devices := found.hold(claim)) is None:
@@ -131,7 +131,7 @@ class NodeCache:
         self.note_node_changed(node_id)
 
     @contextmanager
-    def holding_reservations(self, claims: Iterable[Claim]) -> Iterator[None]:
+    def holding_reservations(self, claims: Iterable[SlotResourceClaim]) -> Iterator[None]:
         """Subtracts these reservations from their nodes' free resources for the duration of the `with` block."""
         held = list(filter(None, map(self.hold_reservation, claims)))
         try:
@@ -150,13 +150,13 @@ class NodeCache:
         """The nodes with live tasks of the service."""
         return [self.tallies[node_id] for node_id in self._nodes_of.get(service_id, ())]
 
-    def ranked_nodes(self, request: PlacementRequest, demand: Demand) -> SpreadTree:
+    def ranked_nodes(self, request: PlacementRequest, demand: NodeRequirements) -> SpreadTree:
         """The nodes that meet `demand`, ranked for the tasks of `request`. The result is valid until the next call."""
         revision = request.revision
         is_small = len(self._nodes_of.get(revision.service_id, ())) <= self.small * len(self.tallies)
         shares = is_small and revision.spec.name not in self.avoided
         owner = revision.spec.task.placement.SerializeToString(), "" if shares else revision.id
-        key = owner, request.companions, demand.static_needs
+        key = owner, request.companions, demand.suitability_cache_key
         known = self._trees.pop(key, None)
         tree, outdated = self._trees[key] = known or (SpreadTree(request), set(self.tallies))
         if len(self._trees) > MAX_TREES:
@@ -170,7 +170,7 @@ class NodeCache:
         unread = Refusals()
         for node_id in outdated:
             found = self.tallies.get(node_id)
-            if found is None or demand.static_refusal(found.node, unread):
+            if found is None or demand.why_node_is_unsuitable(found.node, unread):
                 tree.remove(node_id)
             else:
                 tree.rank_node(found)

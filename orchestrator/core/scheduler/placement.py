@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.queries.node_filters import Refusals, explain
+from orchestrator.core.queries.node_filters import Refusals, explain_no_suitable_node
 from orchestrator.core.queries.quorums import member_id
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.scheduler.assignment import Assigner
@@ -63,7 +63,11 @@ class Placement:
         for found in sorted(self.cache.nodes_with_service(partner.id), key=rank):
             if (assigned := self.assigner.try_assign_to_node(task, found, refusals)) is not None:
                 return [assigned]
-        why = explain(refusals, self.demand) if refusals.counts else "that service has no task on any node"
+        why = (
+            explain_no_suitable_node(refusals, self.demand)
+            if refusals.counts
+            else "that service has no task on any node"
+        )
         return self.assigner.leave_pending(task, Waiting(f"must run beside a task of {partner.spec.name}; {why}"))
 
     def _place_with_same_ports(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:
@@ -78,7 +82,7 @@ class Placement:
                 yield assigned
                 continue
             found = tree.best_node(
-                lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None,
+                lambda each: demand.why_node_has_no_room(each, tasks[0], unread) is not None,
                 last_resort=node_where_slot_keeps_failing(self.snapshot, task),
             )
             if found is not None:
@@ -86,7 +90,7 @@ class Placement:
                 self.cache.rerank_node(found)
                 continue
             assigned = self.assigner.assign_as_successor(
-                task, lambda each: not demand.static_refusal(each.node, unread)
+                task, lambda each: not demand.why_node_is_unsuitable(each.node, unread)
             )
             if assigned is not None:
                 yield assigned
@@ -103,7 +107,7 @@ class Placement:
         it."""
         crowds, unread = QuorumMemberCounts(self.snapshot, self.assigner.places, [member_id(task)]), Refusals()
         tree, last_resort = SpreadTree(request), node_where_slot_keeps_failing(self.snapshot, task)
-        suitable = [each for each in self.tallies.values() if not self.demand.static_refusal(each.node, unread)]
+        suitable = [each for each in self.tallies.values() if not self.demand.why_node_is_unsuitable(each.node, unread)]
         ranks = {
             each.node.id: (each.node.id == last_resort, crowds.on_node_and_in_zone(each.node)) for each in suitable
         }
@@ -118,17 +122,19 @@ class Placement:
         return None
 
     def _is_node_refused(self, task: Task, allowed: Collection[str], found: NodeTally) -> bool:
-        return not _is_node_among(allowed, found) or self.demand.dynamic_refusal(found, task, Refusals()) is not None
+        return (
+            not _is_node_among(allowed, found) or self.demand.why_node_has_no_room(found, task, Refusals()) is not None
+        )
 
     def _why_no_node_fits(self, task: Task) -> str:
         """Why no node can run the task."""
         refusals = Refusals()
         for _, found in sorted(self.tallies.items()):
-            if reason := self.demand.static_refusal(found.node, refusals) or self.demand.dynamic_refusal(
+            if reason := self.demand.why_node_is_unsuitable(found.node, refusals) or self.demand.why_node_has_no_room(
                 found, task, refusals
             ):
                 refusals.add(reason)
-        return explain(refusals, self.demand)
+        return explain_no_suitable_node(refusals, self.demand)
 
 
 def _is_node_among(node_ids: Collection[str], found: NodeTally) -> bool:

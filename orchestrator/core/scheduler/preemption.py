@@ -10,19 +10,19 @@ from dataclasses import replace
 
 from swarm.v1.types_pb2 import Task
 
-from orchestrator.core.queries.node_filters import Demand, Refusals
+from orchestrator.core.queries.node_filters import NodeRequirements, Refusals
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 
 
-def tasks_to_preempt(snapshot: Snapshot, task: Task, demand: Demand, nodes: Iterable[NodeTally]) -> list[str]:
+def tasks_to_preempt(snapshot: Snapshot, task: Task, demand: NodeRequirements, nodes: Iterable[NodeTally]) -> list[str]:
     """The ids of the tasks with low priority that must stop, so that `task` fits on one of the nodes."""
     if not demand.resources.generic or has_low_priority(snapshot, task.service_name):
         return []
     for found in nodes:
-        if demand.static_refusal(found.node, Refusals()):
+        if demand.why_node_is_unsuitable(found.node, Refusals()):
             continue
         wanted = {found.offered_resources(each.kind).kind for each in demand.resources.generic}
         held, leaving = list(found.held), []
@@ -34,6 +34,6 @@ def tasks_to_preempt(snapshot: Snapshot, task: Task, demand: Demand, nodes: Iter
                 leaving.append(other)
                 for each in freed:
                     held.remove(each)
-                if not demand.dynamic_refusal(replace(found, held=held), task, Refusals()):
+                if not demand.why_node_has_no_room(replace(found, held=held), task, Refusals()):
                     return [each.id for each in leaving if is_live(each)]
     return []

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from swarm.v1.types_pb2 import Resources, Task
 
-from orchestrator.core.queries.claims import last_placed
+from orchestrator.core.queries.claims import last_placed_task
 from orchestrator.core.queries.pods import pod_revision_of
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.store import Snapshot
@@ -19,7 +19,7 @@ from orchestrator.core.store import Snapshot
 def node_with_usable_reserve(snapshot: Snapshot, task: Task, wanted: Resources) -> str:
     """The id of the node on which an unplaced task may use the memory that the host reserves for itself. Empty if
     none."""
-    placed = last_placed(snapshot, task)
+    placed = last_placed_task(snapshot, task)
     if placed is None or (last := pod_revision_of(snapshot, placed)) is None:
         return ""
     is_rollback = snapshot.revisions[task.revision_id].number < last.number

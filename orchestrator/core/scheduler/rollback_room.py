@@ -12,7 +12,7 @@ from functools import cached_property
 from swarm.basics.names import STACK_LABEL
 from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec
 
-from orchestrator.core.queries.claims import Claim, claims_for_rollback
+from orchestrator.core.queries.claims import SlotResourceClaim, resource_claims_for_rollback
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.scheduler.node_cache import STEP
 from orchestrator.core.store import Snapshot, kinds
@@ -28,17 +28,17 @@ class RollbackReservations:
     snapshot: Snapshot
     faults: Faults
 
-    def reservations_to_leave_free(self, revision: ServiceRevision) -> Iterator[Claim]:
+    def reservations_to_leave_free(self, revision: ServiceRevision) -> Iterator[SlotResourceClaim]:
         """Yields the reservations for rollbacks that the tasks of this revision must leave free."""
         if self._freed_resources and self._rollback_unit_of(revision.spec) not in self._freed_resources:
             yield from (claim for _, claims in sorted(self._freed_resources.items()) for claim in claims)
 
     @cached_property
-    def _freed_resources(self) -> dict[tuple[str, str], list[Claim]]:
-        found: dict[tuple[str, str], list[Claim]] = {}
+    def _freed_resources(self) -> dict[tuple[str, str], list[SlotResourceClaim]]:
+        found: dict[tuple[str, str], list[SlotResourceClaim]] = {}
         for service in self._undoable_services():
             with self.faults.guard(STEP, kinds.SERVICE, service.id):
-                if claims := list(claims_for_rollback(self.snapshot, service)):
+                if claims := list(resource_claims_for_rollback(self.snapshot, service)):
                     found.setdefault(self._rollback_unit_of(service.spec), []).extend(claims)
         return found
 

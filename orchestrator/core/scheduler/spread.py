@@ -18,7 +18,7 @@ fewest failures. A slot that keeps failing on one node tries another.
 
 Choosing a node costs O(branches + log nodes), and so does a change of one node.
 
-Scaling down and moves of volumes count a service's tasks in the same tree (`Spread`), so they keep the tasks spread.
+Scaling down and moves of volumes count a service's tasks in the same tree (`TaskSpread`), so they keep the tasks spread.
 """
 
 import heapq
@@ -66,7 +66,7 @@ def branches_of(node: Node, preferences: Sequence[str]) -> list[BranchKey]:
     return [values[: depth + 1] for depth in range(len(values))]
 
 
-class Spread:
+class TaskSpread:
     """Counts one service's tasks on each node and in each branch of its placement preferences, such as a zone.
 
     `node_ids` has the node of each task."""

@@ -36,8 +36,8 @@ from orchestrator.core.scheduler.successors import Groups, SuccessorReservations
 from orchestrator.core.store import Change, Decision, SetDesiredState, SetTaskStatus, Snapshot, Update, kinds
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.faults import STRICT, Faults
-from orchestrator.core.volumes.companions import Companions, companions
-from orchestrator.core.volumes.writers import OldWriters
+from orchestrator.core.volumes.companions import Companions, companions_by_revision
+from orchestrator.core.volumes.writers import StoppingWriters
 
 
 def step(
@@ -60,21 +60,21 @@ def step(
     changes: list[Change] = []
     sharing: Mapping[str, Companions] = {}
     with faults.guard(STEP):  # otherwise each group looks for its own
-        sharing = companions(snapshot, (revision for revision, _ in groups))
+        sharing = companions_by_revision(snapshot, (revision for revision, _ in groups))
     new_primaries: dict[str, Volume] = {}
     displaced: set[str] = set()
     members: dict[MemberId, str] = {}
     tried: set[str] = set()  # no task may stop for one whose placement raised an exception
     wakes: list[float] = []
     successors, rollback_room = SuccessorReservations(snapshot, cache), RollbackReservations(snapshot, faults)
-    writers, move_room = OldWriters(snapshot), MoveReservations(snapshot, faults)
+    writers, move_room = StoppingWriters(snapshot), MoveReservations(snapshot, faults)
     early = successors.reserve_for_successors(groups, faults)
     for turn, (revision, alike) in enumerate((*early, *groups)):
         if not (tasks := [task for task in alike if task.id not in tried]):
             continue
         with faults.guard(STEP, kinds.SERVICE, revision.service_id), cache.recount_on_error():
             successors.release_reservations(tasks)
-            shared = (sharing or companions(snapshot, [revision]))[revision.id]
+            shared = (sharing or companions_by_revision(snapshot, [revision]))[revision.id]
             assigner = Assigner(snapshot, revision, cache, now, members)
             group = RevisionGroup(assigner, shared, dict(new_primaries), writers)
             needs_room = revision.spec.task.reservations.ByteSize() or any(task.host_ports for task in tasks)

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 
 from swarm.v1.types_pb2 import ServiceRevision, Task
 
-from orchestrator.core.queries.claims import Claim, claim_for_successor, claim_order
-from orchestrator.core.queries.node_filters import Refusals, full_demand
+from orchestrator.core.queries.claims import SlotResourceClaim, claim_sort_key, resource_claim_for_successor
+from orchestrator.core.queries.node_filters import Refusals, all_node_requirements
 from orchestrator.core.scheduler.node_cache import STEP, HeldReservation, NodeCache
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import Faults
@@ -31,11 +31,11 @@ class SuccessorReservations:
 
         These are the successors, and also sidecars, because nothing reserves the resources that were planned for a
         sidecar."""
-        claims: dict[str, Claim] = {}
+        claims: dict[str, SlotResourceClaim] = {}
         for revision, tasks in groups:
             with faults.guard(STEP, kinds.SERVICE, revision.service_id):
                 claims |= self._usable_reservations(revision, tasks)
-        for task_id, claim in sorted(claims.items(), key=lambda item: claim_order(item[1])):
+        for task_id, claim in sorted(claims.items(), key=lambda item: claim_sort_key(item[1])):
             if hold := self.cache.hold_reservation(claim):
                 self.held[task_id] = hold
                 self.cache.touch(claim.task.node_id)  # the next step begins without it
@@ -43,17 +43,17 @@ class SuccessorReservations:
             return []
         return [(whole, [each for each in tasks if each.id in self.held or each.partner_id]) for whole, tasks in groups]
 
-    def _usable_reservations(self, revision: ServiceRevision, tasks: Iterable[Task]) -> dict[str, Claim]:
+    def _usable_reservations(self, revision: ServiceRevision, tasks: Iterable[Task]) -> dict[str, SlotResourceClaim]:
         """The reservations of these tasks, by task id, except those on nodes that can no longer run them."""
-        claims = {task.id: claim for task in tasks if (claim := claim_for_successor(self.snapshot, task))}
+        claims = {task.id: claim for task in tasks if (claim := resource_claim_for_successor(self.snapshot, task))}
         if not claims:
             return {}
-        demand = full_demand(self.snapshot, revision.service_id, revision.spec.task)
+        demand = all_node_requirements(self.snapshot, revision.service_id, revision.spec.task)
         return {
             task_id: claim
             for task_id, claim in claims.items()
             if (found := self.cache.tallies.get(claim.task.node_id)) is not None
-            and not demand.static_refusal(found.node, Refusals(), has_data=True)
+            and not demand.why_node_is_unsuitable(found.node, Refusals(), has_data=True)
         }
 
     def release_reservations(self, tasks: Iterable[Task]) -> None:

@@ -15,8 +15,8 @@ from swarm.specs.syntax import wording
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Alert, AlertWatch, Service
 
-from orchestrator.core.queries.expressions import active_alerts, has_monitoring, scope_of
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.expressions import active_alerts, has_monitoring, promql_scope_of
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.store import Snapshot
 
@@ -26,7 +26,7 @@ NO_MONITORING = "monitoring is off"
 NO_ANSWER = "Prometheus did not answer"
 
 
-class Condition(NamedTuple):
+class ReleaseCondition(NamedTuple):
     """An alert that fails an update if it fires, and the service that defines it."""
 
     owner: Service
@@ -40,7 +40,7 @@ class Condition(NamedTuple):
         return seconds_of(self.alert.duration)
 
 
-def watch_of(service: Service) -> AlertWatch:
+def alert_watch_of(service: Service) -> AlertWatch:
     """The state of the period in which alerts can fail the service's canary, or its update if it has no canary."""
     return service.canary.alert_watch if service.HasField("canary") else service.update_status.alert_watch
 
@@ -51,58 +51,63 @@ def lacks_alert_verdict(service: Service) -> bool:
     False for a rollback, because alerts never fail one."""
     is_updating = service.update_status.state == types.UPDATE_STATE_UPDATING
     is_open = not service.canary.failure if service.HasField("canary") else is_updating
-    return is_open and not (watch_of(service).HasField("verdict") or service.removing or service.stopped)
+    return is_open and not (alert_watch_of(service).HasField("verdict") or service.removing or service.stopped)
 
 
-def awaited_conditions(snapshot: Snapshot, service: Service) -> list[Condition]:
+def alerts_that_can_fail_update(snapshot: Snapshot, service: Service) -> list[ReleaseCondition]:
     """The alerts that can still fail the service's update or canary. They may belong to any service of its stack."""
     config = service.spec.update
     can_fail = config.failure_action != types.FAILURE_ACTION_CONTINUE and config.max_failure_ratio < 1
     if (
         not (lacks_alert_verdict(service) and can_fail)
         or is_job(service.spec)
-        or main_of(snapshot, service.id) is not None
+        or main_service_of(snapshot, service.id) is not None
     ):
         return []
     return [
-        Condition(owner, alert)
+        ReleaseCondition(owner, alert)
         for owner in services_in_same_stack(snapshot, service)
         for alert in active_alerts(snapshot, owner)
-        if alert.fails_release and scope_of(snapshot, owner) == scope_of(snapshot, service)
+        if alert.fails_release and promql_scope_of(snapshot, owner) == promql_scope_of(snapshot, service)
     ]
 
 
-def latest_end(service: Service, conditions: list[Condition]) -> float:
+def latest_end_of_alert_watch(service: Service, conditions: list[ReleaseCondition]) -> float:
     """The wall-clock time after which alerts can no longer fail the update. Infinite until all new tasks run.
 
     The period includes twice the longest alert duration. So an alert that becomes pending at the regular end can still
     fire."""
-    watch = watch_of(service)
+    watch = alert_watch_of(service)
     if not watch.HasField("replaced_at"):
         return inf
     return seconds_of(watch.replaced_at) + FIGURES_TIMEOUT + 2 * max(each.duration for each in conditions)
 
 
-def await_verdict(snapshot: Snapshot, service: Service, now: float) -> float | None:
+def advance_alert_watch(snapshot: Snapshot, service: Service, now: float) -> float | None:
     """Starts the period in which alerts can fail the update, or ends it if they were not evaluated in time.
 
     Call this when all new tasks run. Changes `service`, which must be a copy. Returns until when to wait for the
     evaluation, or None if the period is over."""
-    if not (conditions := awaited_conditions(snapshot, service)):
+    if not (conditions := alerts_that_can_fail_update(snapshot, service)):
         return None
-    watch = watch_of(service)
+    watch = alert_watch_of(service)
     if not watch.HasField("replaced_at"):
         watch.replaced_at.CopyFrom(timestamp(now))
-    if has_monitoring(snapshot) and (deadline := latest_end(service, conditions) + VERDICT_TIMEOUT) > now:
+    if (
+        has_monitoring(snapshot)
+        and (deadline := latest_end_of_alert_watch(service, conditions) + VERDICT_TIMEOUT) > now
+    ):
         return deadline
     watch.verdict.SetInParent()
     watch.unjudged = NO_ANSWER if has_monitoring(snapshot) else NO_MONITORING
     return None
 
 
-def why_watched(snapshot: Snapshot, service: Service) -> str:
+def describe_alert_watch(snapshot: Snapshot, service: Service) -> str:
     """Says for which alerts an update or a canary waits once its new tasks run. Empty if it waits for none."""
-    if not watch_of(service).HasField("replaced_at") or not (conditions := awaited_conditions(snapshot, service)):
+    if not alert_watch_of(service).HasField("replaced_at") or not (
+        conditions := alerts_that_can_fail_update(snapshot, service)
+    ):
         return ""
     longest = max(each.duration for each in conditions)
     names = some_of(sorted({each.alert.name for each in conditions}))
@@ -110,7 +115,7 @@ def why_watched(snapshot: Snapshot, service: Service) -> str:
     return f"watching {names} until Prometheus has scraped the new tasks twice{more}"
 
 
-def why_unjudged(service: Service) -> str:
+def why_alerts_were_not_checked(service: Service) -> str:
     """Says why the alerts could not be evaluated, if the last update or the canary passed without them. Else empty."""
-    reason = watch_of(service).unjudged
+    reason = alert_watch_of(service).unjudged
     return reason and f"the release conditions could not judge {service.spec.name}: {reason}"

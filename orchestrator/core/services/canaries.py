@@ -13,10 +13,10 @@ from swarm.specs.templates import is_for_slot
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateServiceRequest
 
-from orchestrator.core.services.gate import Admitted
+from orchestrator.core.services.gate import AdmittedChanges
 from orchestrator.core.services.replica_checks import check_canary_volumes
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
-from orchestrator.core.volumes.single_writers import check_writers, writer_warnings
+from orchestrator.core.volumes.single_writers import check_no_second_writer, new_second_writer_warnings
 
 _UNFINISHED = (
     types.UPDATE_STATE_UPDATING,
@@ -28,7 +28,7 @@ _UNFINISHED = (
 
 def turn_update_into_canary(
     snapshot: Snapshot, service: types.Service, update: Sequence[Change], request: UpdateServiceRequest, now: float
-) -> Admitted:
+) -> AdmittedChanges:
     """Rewrites the changes of an update, so that only canary tasks get the new revision.
 
     Settings outside the task spec, such as labels, change as usual. Raises InvalidArgument, FailedPrecondition."""
@@ -45,7 +45,7 @@ def turn_update_into_canary(
     together.mode.replicated.replicas = most_replicas(together) + request.canary_tasks
     together.ClearField("autoscale")
     try:
-        check_writers(snapshot, together)
+        check_no_second_writer(snapshot, together)
     except FailedPrecondition:
         raise FailedPrecondition(
             f'service "{service.spec.name}": a canary would be a second writer of a volume that allows a single one; '
@@ -70,7 +70,7 @@ def turn_update_into_canary(
     if request.HasField("canary_percent"):
         canary.percent = request.canary_percent
     changes: list[Change] = [*(change for change in update if isinstance(change, Create)), Update(changed)]
-    return Admitted(changes, writer_warnings(snapshot, together, service.spec))
+    return AdmittedChanges(changes, new_second_writer_warnings(snapshot, together, service.spec))
 
 
 def _check_service_allows_canary(service: types.Service, request: UpdateServiceRequest) -> None:

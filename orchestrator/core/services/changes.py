@@ -15,17 +15,17 @@ from swarm.specs.storage.roles import record_in_force
 from swarm.specs.storage.volumes import postpone_declarations
 from swarm.v1 import types_pb2
 
-from orchestrator.core.queries.pods import main_of, sidecars_of
+from orchestrator.core.queries.pods import main_service_of, sidecars_of
 from orchestrator.core.queries.update_status import is_paused
-from orchestrator.core.services.closed_paths import close_paths
-from orchestrator.core.services.gate import Admitted, Proposal, admit
+from orchestrator.core.services.closed_paths import close_protected_paths
+from orchestrator.core.services.gate import AdmittedChanges, ProposedServiceChange, admit
 from orchestrator.core.services.isolation import save_routes_in_clones
 from orchestrator.core.services.references import with_object_ids
 from orchestrator.core.services.revisions import next_revision
-from orchestrator.core.services.rollbacks import remember_routes
+from orchestrator.core.services.rollbacks import save_routes_in_revision
 from orchestrator.core.services.routes import take_routes_from_stack
-from orchestrator.core.services.secret_variables import check_new_variables
-from orchestrator.core.services.verdicts import last_served_revision_id, served_revisions_with
+from orchestrator.core.services.secret_variables import check_new_secret_variables
+from orchestrator.core.services.verdicts import last_successful_revision_id, successful_revisions_with
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.volumes.left_directories import inherited_directories
 
@@ -37,20 +37,22 @@ def create_service(
     ids: IdSource,
     take_routes: bool = False,
     in_release: bool = False,
-) -> Admitted:
+) -> AdmittedChanges:
     """Returns the changes that create a service and its first revision.
 
     `spec` must be valid. With `take_routes`, the service takes its routes from other services of its stack.
     `in_release` is true if the change is part of a stack's release, which gives some warnings once for all its
     services. Raises NotFound, and the errors of `gate.admit`."""
     stored = with_object_ids(snapshot, spec)
-    check_new_variables(snapshot, stored, types_pb2.ServiceSpec())
+    check_new_secret_variables(snapshot, stored, types_pb2.ServiceSpec())
     service = types_pb2.Service(id=ids(), spec=stored, revision_id=ids(), waiting=bool(stored.depends_on))
     service.keeps_hostnames, service.created_by_level = True, SUPPORTED
     service.slot_data.extend(inherited_directories(snapshot, service))
     revision = types_pb2.ServiceRevision(id=service.revision_id, service_id=service.id, number=1, spec=stored)
     taken = take_routes_from_stack(snapshot, stored) if take_routes else ()
-    return admit(snapshot, Proposal(types_pb2.Service(), service, [Create(revision)], taken, in_release=in_release))
+    return admit(
+        snapshot, ProposedServiceChange(types_pb2.Service(), service, [Create(revision)], taken, in_release=in_release)
+    )
 
 
 def update_service(
@@ -63,7 +65,7 @@ def update_service(
     take_routes: bool = False,
     in_release: bool = False,
     is_rollback: bool = False,
-) -> Admitted:
+) -> AdmittedChanges:
     """Returns the changes that give a service a new spec, and a new revision if its task spec changes.
 
     `is_rollback`: the service returns to an earlier spec. The other arguments and the errors are as in
@@ -82,7 +84,7 @@ def update_service(
         )
     stored = with_object_ids(snapshot, spec)
     if not is_rollback:
-        check_new_variables(snapshot, stored, service.spec)
+        check_new_secret_variables(snapshot, stored, service.spec)
     postpone_declarations(stored, service.spec)
     taken = take_routes_from_stack(snapshot, stored) if take_routes else ()
     current = snapshot.revisions.get(service.revision_id)
@@ -98,7 +100,7 @@ def update_service(
         if rolled_back and replicas_of(stored) == replicas_of(service.spec):
             # The user requested the spec that runs, so the rollback is no problem any more.
             changed.ClearField("update_status")
-        return admit(snapshot, Proposal(service, changed, taken=taken, in_release=in_release))
+        return admit(snapshot, ProposedServiceChange(service, changed, taken=taken, in_release=in_release))
     revision = next_revision(snapshot, service, stored, ids)
     written: Change = Create(revision)
     if (tried := snapshot.revisions.get(service.canary.revision_id)) is not None and tried.spec.task == stored.task:
@@ -106,13 +108,15 @@ def update_service(
         revision.spec.CopyFrom(stored)
         written = Update(revision)
     changed.ClearField("canary")
-    changed.previous_revision_id = last_served_revision_id(snapshot, service)
-    changed.served_revisions[:] = served_revisions_with(snapshot, service, changed.previous_revision_id)
+    changed.previous_revision_id = last_successful_revision_id(snapshot, service)
+    changed.served_revisions[:] = successful_revisions_with(snapshot, service, changed.previous_revision_id)
     changed.revision_id = revision.id
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
-    remembered = remember_routes(current, service) if current else []
-    return admit(snapshot, Proposal(service, changed, [*remembered, written], taken, in_release=in_release))
+    remembered = save_routes_in_revision(current, service) if current else []
+    return admit(
+        snapshot, ProposedServiceChange(service, changed, [*remembered, written], taken, in_release=in_release)
+    )
 
 
 def _update_earlier_role(old: types_pb2.Service, new: types_pb2.Service, *, is_rollback: bool) -> None:
@@ -129,20 +133,20 @@ def _update_earlier_role(old: types_pb2.Service, new: types_pb2.Service, *, is_r
 
 
 def scale_sidecars(
-    snapshot: Snapshot, service: types_pb2.Service, spec: types_pb2.ServiceSpec, update: Admitted
-) -> Admitted:
+    snapshot: Snapshot, service: types_pb2.Service, spec: types_pb2.ServiceSpec, update: AdmittedChanges
+) -> AdmittedChanges:
     """Extends an update, so that the service's sidecars get the same number of replicas. Raises as `admit` does."""
     if spec.mode == service.spec.mode:
         return update
     changes, warnings = list(update.changes), list(update.warnings)
-    if (main := main_of(snapshot, service.id)) is not None:
+    if (main := main_service_of(snapshot, service.id)) is not None:
         name, other = spec.name, main.spec.name
         warnings.append(f"with other replicas than {other}, {name} leaves its pod; to scale the pod, scale {other}")
     for sidecar in sidecars_of(snapshot, service.id):
         scaled = copy_of(sidecar)
         scaled.spec.mode.CopyFrom(spec.mode)
-        changes += admit(snapshot.with_changes(changes), Proposal(sidecar, scaled)).changes
-    return Admitted(changes, warnings)
+        changes += admit(snapshot.with_changes(changes), ProposedServiceChange(sidecar, scaled)).changes
+    return AdmittedChanges(changes, warnings)
 
 
 def remove_service(snapshot: Snapshot, service: types_pb2.Service) -> list[Change]:
@@ -156,7 +160,7 @@ def remove_service(snapshot: Snapshot, service: types_pb2.Service) -> list[Chang
     changed.removing = True
     if not service.spec.routes:
         return [Update(changed)]
-    return [Update(changed), *close_paths(snapshot, service), *save_routes_in_clones(snapshot, service.spec)]
+    return [Update(changed), *close_protected_paths(snapshot, service), *save_routes_in_clones(snapshot, service.spec)]
 
 
 def check_updatable(service: types_pb2.Service, version: int) -> None:

@@ -78,19 +78,19 @@ def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: 
 
 def _check_wireguard_ports_unused(snapshot: Snapshot, spec: ServiceSpec) -> None:
     """Raises FailedPrecondition if the service publishes a port that the WireGuard tunnels between the nodes use."""
-    port = mesh_port(spec.ports)
+    port = published_wireguard_port(spec.ports)
     if port and needs_mesh(snapshot):
         raise FailedPrecondition(
             f'service "{spec.name}": {port}/udp is the swarm\'s own port, for encrypted networks; choose another'
         )
 
 
-def mesh_port(ports: Iterable[PortConfig]) -> int | None:
+def published_wireguard_port(ports: Iterable[PortConfig]) -> int | None:
     keys = port_keys(ports)
     return next((number for protocol, number in keys if protocol == "udp" and number in WIREGUARD_PORTS), None)
 
 
-def avoidance_warnings(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> Iterator[str]:
+def unknown_avoided_service_warnings(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> Iterator[str]:
     """Warns if the service gets a placement rule to avoid the nodes of another service, and that service does not exist.
 
     An unknown name is no error, because two services may avoid each other, and one must be created first. A service of

@@ -68,7 +68,7 @@ def _find_clients(
     yield from (each for each in snapshot.services.depending_on(stack, name) if not is_hook(each.spec))
     for host in hosts:
         for port in sorted(ports):
-            yield from snapshot.services.mentioning(stack, host, port)
+            yield from snapshot.services.mentioning_address(stack, host, port)
     mentions = _MENTIONS.setdefault(snapshot.table(kinds.CONFIG), _ConfigAddressIndex())
     mentions.index_stack(snapshot, stack)
     for host in hosts:

@@ -16,7 +16,7 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, merge_changes
 
 
-def close_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
+def close_protected_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
     """Keeps the paths that a removed service protected from becoming public. Commit the changes with the removal.
 
     The services that would now get these requests get routes that refuse them. The removal of a preview (a cloned

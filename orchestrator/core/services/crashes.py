@@ -25,7 +25,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended, is_live, is_wanted, running_since
 from orchestrator.core.store.task_table import SlotKey, slot_key
 
-CRASHES = 3  # in one slot for a loop, and in all slots for `late_crashes`
+CRASHES = 3  # in one slot for a loop, and in all slots for `crashes_after_long_runs`
 CRASH_WINDOW = 1800.0  # seconds within which crashes belong together
 RECOVERY_FACTOR = 3  # a task has recovered if it runs this many times longer than those that crashed
 SHORT_RUN = 300.0  # seconds; a loop has a task that crashed sooner
@@ -43,12 +43,12 @@ class CrashLoop(NamedTuple):
     task: types.Task
 
 
-def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> CrashLoop | None:
+def find_crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> CrashLoop | None:
     """The crash loop of the first slot that has one, or None. `now` is the wall-clock time."""
     for slot in _slots_with_exits(tasks):
         for task in filter(is_wanted, slot):
             if _has_loop_by_failure_count(service, task, slot, now) or _has_loop_by_history(task, slot, now):
-                if (failed := newest_failed(slot)) is not None:
+                if (failed := newest_failed_task(slot)) is not None:
                     return CrashLoop(failed.status.error, failed)
                 return CrashLoop("its tasks exit soon after they start", task)
     return None
@@ -56,7 +56,7 @@ def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) 
 
 def crash_loop_began_at(service: types.Service, tasks: Sequence[types.Task], now: float) -> float:
     """The wall-clock time of the earliest crash of any crash loop that the task history still has. 0 without a loop."""
-    looping = (slot for slot in _slots_with_exits(tasks) if crash_loop(service, slot, now))
+    looping = (slot for slot in _slots_with_exits(tasks) if find_crash_loop(service, slot, now))
     return min(filter(None, map(_first_crash_at, looping)), default=0.0)
 
 
@@ -67,11 +67,11 @@ def last_crash(snapshot: Snapshot, service: types.Service, now: float) -> types.
     if is_job(service.spec) or not snapshot.tasks.count_failures_by_node(service.revision_id, now - CRASH_WINDOW, now):
         return None
     tasks = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id]
-    loop = crash_loop(service, tasks, now)
+    loop = find_crash_loop(service, tasks, now)
     return loop.task if loop and has_crashed(loop.task) else None
 
 
-def has_steady_task(tasks: Sequence[types.Task], now: float) -> bool:
+def has_task_without_recent_exits(tasks: Sequence[types.Task], now: float) -> bool:
     """Whether a task runs in a slot in which no task has exited within the last `CRASH_WINDOW` seconds."""
     exited = set[SlotKey]()
     for task in tasks:
@@ -82,7 +82,7 @@ def has_steady_task(tasks: Sequence[types.Task], now: float) -> bool:
     return False
 
 
-def late_crashes(service: types.Service, tasks: Sequence[types.Task], now: float) -> list[types.Task]:
+def crashes_after_long_runs(service: types.Service, tasks: Sequence[types.Task], now: float) -> list[types.Task]:
     """The tasks that crashed within `RESTART_WINDOW` after they had run for `STABLE_AFTER` seconds, the newest last.
 
     Empty if there are fewer than `CRASHES`, or if they are a crash loop or may still become one."""
@@ -98,7 +98,7 @@ def late_crashes(service: types.Service, tasks: Sequence[types.Task], now: float
     return [] if may_become_loop else late
 
 
-def newest_failed(tasks: Sequence[types.Task]) -> types.Task | None:
+def newest_failed_task(tasks: Sequence[types.Task]) -> types.Task | None:
     failed = [task for task in tasks if task.status.error and exited_by_itself(task)]
     return max(failed, key=lambda task: task.meta.created_index, default=None)
 

@@ -60,20 +60,20 @@ def _last_writer_in_slot(
     last = None
     for task in reversed(slot):
         revision = snapshot.revisions.get(task.revision_id)
-        if revision is None or not may_have_written(task):
+        if revision is None or not may_have_changed_data(task):
             continue
-        is_harmless = task.status.has_only_added and not was_ready(task, revision.spec)
+        is_harmless = task.status.has_only_added and not was_task_ready(task, revision.spec)
         if is_harmless or (revision.id != service.revision_id and was_outlived_by_older_task(task, slot)):
             continue
-        if last is not None and is_other_version(last.spec, revision.spec):
+        if last is not None and runs_other_version_on_same_data(last.spec, revision.spec):
             break
-        if was_ready(task, revision.spec):
+        if was_task_ready(task, revision.spec):
             return revision
         last = last or revision
     return last
 
 
-def may_have_written(task: types.Task) -> bool:
+def may_have_changed_data(task: types.Task) -> bool:
     """Whether the task may have changed its data. If its node compared the files before and after it, that result decides.
 
     Otherwise any task that may have started may have written, because databases convert files before they listen."""
@@ -98,28 +98,29 @@ def was_outlived_by_older_task(task: types.Task, slot: Sequence[types.Task]) -> 
     )
 
 
-def has_only_added_since(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
+def has_only_added_files_since(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
     """Whether the tasks of every slot have only added files, and changed none, since the version of `earlier` ran."""
     for _, slot in snapshot.tasks.slots(service.id):
-        for task in filter(may_have_written, reversed(slot)):
+        for task in filter(may_have_changed_data, reversed(slot)):
             revision = snapshot.revisions.get(task.revision_id)
-            if revision is not None and not is_other_version(revision.spec, earlier):
+            if revision is not None and not runs_other_version_on_same_data(revision.spec, earlier):
                 break
             if not task.status.has_only_added:
                 return False
     return True
 
 
-def has_been_ready(snapshot: Snapshot, service: types.Service) -> bool:
+def has_current_revision_been_ready(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether a task of the current revision has become ready on the service's data."""
     own = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
     began = seconds_of(service.update_status.started_at)  # a rollback returns to a revision that has old tasks
     return any(
-        was_ready(task, service.spec) and (is_live(task) or seconds_of(task.meta.created_at) >= began) for task in own
+        was_task_ready(task, service.spec) and (is_live(task) or seconds_of(task.meta.created_at) >= began)
+        for task in own
     )
 
 
-def was_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
+def was_task_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
     """Whether the task became ready with its data, and its writes were not undone.
 
     A task without checks and ports is reported as running at once. Such a task was ready only if it did not exit within
@@ -133,13 +134,13 @@ def was_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
     return task.status.HasField("running_since") and (is_checked or has_lasted)
 
 
-def has_opened_data(snapshot: Snapshot, service: types.Service) -> bool:
+def may_current_revision_have_written(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the current revision may have been the last to write to the service's data."""
     opened = last_writing_revision(snapshot, service)
     return opened is not None and opened.id == service.revision_id
 
 
-def is_other_version(one: types.ServiceSpec, other: types.ServiceSpec) -> bool:
+def runs_other_version_on_same_data(one: types.ServiceSpec, other: types.ServiceSpec) -> bool:
     """Whether the two specs run a different image or command on the same data.
 
     Other settings, such as variables, do not change the format of the data."""
@@ -160,10 +161,10 @@ def _shares_unnamed_data(one: types.ServiceSpec, other: types.ServiceSpec) -> bo
 def rollback_endangers_data(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
     """Whether a rollback to `earlier` would start it on data that the current version may have converted."""
     return (
-        is_other_version(service.spec, earlier)
+        runs_other_version_on_same_data(service.spec, earlier)
         and may_convert_data(snapshot, service)
-        and has_opened_data(snapshot, service)
-        and not has_only_added_since(snapshot, service, earlier)
+        and may_current_revision_have_written(snapshot, service)
+        and not has_only_added_files_since(snapshot, service, earlier)
     )
 
 

@@ -7,22 +7,22 @@ from swarm.specs.storage.roles import DATABASE_PORTS
 from swarm.specs.storage.writers import shared_mounts
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.queries.pods import main_of, sidecars_of
+from orchestrator.core.queries.pods import main_service_of, sidecars_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.task_networks import is_ingress
 from orchestrator.core.services.revisions import differs_only_in_constraints, may_stay_on_node, requires_new_tasks
 from orchestrator.core.services.update_defaults import (
-    effective_update,
+    client_ports_of_service,
+    effective_parallelism,
+    effective_update_config,
     has_sidecar_outside_pod,
-    must_stop_first,
-    open_ports,
-    parallelism,
     serving_task,
+    sidecar_forces_stop_first,
     why_tasks_cannot_overlap,
     would_start_first,
 )
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.anonymous import written_path
+from orchestrator.core.volumes.anonymous import path_with_inherited_data
 
 _KEYS = "deploy: {update_config: {order: start-first, failure_action: rollback}}"
 _FLAGS = "--update-order start-first --update-failure-action rollback"
@@ -36,20 +36,20 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
     stored = snapshot.services.by_name(spec.name)
     if stored is None or not _replaces_serving_task(snapshot, stored, spec):
         return []
-    if (main := main_of(snapshot, stored.id)) is not None:  # the whole pod is replaced
+    if (main := main_service_of(snapshot, stored.id)) is not None:  # the whole pod is replaced
         stored, spec = main, main.spec
     if is_job(spec) or spec.docker_defaults or not (spec.routes or STACK_LABEL in spec.labels):
         return []
     service = types.Service(id=stored.id, spec=spec, earlier_role=stored.earlier_role)
-    ports = open_ports(snapshot, service)
+    ports = client_ports_of_service(snapshot, service)
     if not (spec.routes or spec.ports or ports) or not _stops_all_tasks(snapshot, service):
         return []
-    path = written_path(snapshot, service)
+    path = path_with_inherited_data(snapshot, service)
     otherwise = f"it has data in an anonymous volume at {path}" if path else "its old task stops first"
     reason = why_tasks_cannot_overlap(snapshot, service) or otherwise
     warning = f"service {spec.name} will be down for a moment: {reason}."
     mounts = (*spec.task.container.mounts, *stored.spec.task.container.mounts)
-    has_single_sidecar = any(map(must_stop_first, sidecars_of(snapshot, service.id)))
+    has_single_sidecar = any(map(sidecar_forces_stop_first, sidecars_of(snapshot, service.id)))
     if (
         shared_mounts(mounts)
         or path
@@ -80,11 +80,13 @@ def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether an update stops all tasks of the service at once.
 
     False if the user has chosen stop-first, and so knows it. The other members of a quorum keep serving."""
-    spec, config = service.spec, effective_update(snapshot, service)
-    is_chosen = spec.update.order and not (would_start_first(snapshot, service) and written_path(snapshot, service))
+    spec, config = service.spec, effective_update_config(snapshot, service)
+    is_chosen = spec.update.order and not (
+        would_start_first(snapshot, service) and path_with_inherited_data(snapshot, service)
+    )
     if forms_quorum(snapshot, service) or is_chosen or config.order == types.UPDATE_ORDER_START_FIRST:
         return False
     slots = (
         snapshot.tasks.count_running_and_healthy(service.id)[0] if (replicas := replicas_of(spec)) is None else replicas
     )
-    return 0 < slots <= parallelism(config, slots)
+    return 0 < slots <= effective_parallelism(config, slots)

@@ -1,7 +1,7 @@
 """Separates one command's change of a service from the changes that other commands made after it. Pure.
 
 Each command and each requested release that changes a spec leaves an `Edit` on the service: who changed which settings.
-Automatic rollbacks leave no edit. An `OwnChange` is one command's or one release's view of these edits.
+Automatic rollbacks leave no edit. An `TrackedChange` is one command's or one release's view of these edits.
 
 The change is *overtaken* if a later edit has changed one of its settings. It is *undone* if an automatic rollback has
 done that. Otherwise it is still in effect, even if other settings have changed. Rollbacks need to know that, and so do
@@ -26,7 +26,7 @@ MAX_NAMED = 3  # settings in a message
 
 
 @dataclass(frozen=True)
-class OwnChange:
+class TrackedChange:
     """The change that one command or release made to a service, with the edits that came after it.
 
     `revision_id` is the revision that the service had right after the change."""
@@ -51,10 +51,10 @@ class OwnChange:
         if written is None or written.id == self.service.revision_id:
             return False
         differing = changed_settings(ServiceSpec(task=written.spec.task), ServiceSpec(task=self.service.spec.task))
-        return bool(differing & self.settings - settings_of(self.later))
+        return bool(differing & self.settings - settings_changed_by(self.later))
 
 
-def change_of_command(service: Service, version: int, revision_id: str = "") -> OwnChange:
+def change_of_command(service: Service, version: int, revision_id: str = "") -> TrackedChange:
     """The change that a command made, identified by the `version` and, if known, the `revision_id` that it gave the service.
 
     If the command changed no setting, this returns the previous command's change, unless a rollback had replaced that
@@ -63,10 +63,10 @@ def change_of_command(service: Service, version: int, revision_id: str = "") -> 
     if own is None or revision_id not in ("", own.revision_id):
         own = Edit()
     later = [edit for edit in service.edits if edit.index >= version]
-    return OwnChange(service, own.revision_id, frozenset(own.settings), later)
+    return TrackedChange(service, own.revision_id, frozenset(own.settings), later)
 
 
-def change_of_release(snapshot: Snapshot, release: Release, service: Service) -> OwnChange:
+def change_of_release(snapshot: Snapshot, release: Release, service: Service) -> TrackedChange:
     """The change that a release made to the service. Those of earlier releases since the last success are included."""
     earlier = (each for each in snapshot.releases.named(release.stack) if each.number < release.number)
     served = max((each.number for each in earlier if has_ever_served(each)), default=0)
@@ -74,10 +74,10 @@ def change_of_release(snapshot: Snapshot, release: Release, service: Service) ->
     since = max([release.meta.created_index, *(edit.index for edit in own)])
     later = [edit for edit in service.edits if edit.index >= since and edit not in own]
     revision_id = next((each.revision_id for each in release.services if each.id == service.id), "")
-    return OwnChange(service, revision_id, frozenset(settings_of(own)), later)
+    return TrackedChange(service, revision_id, frozenset(settings_changed_by(own)), later)
 
 
-def commands_since(service: Service, index: int) -> list[Edit]:
+def edits_by_commands_since(service: Service, index: int) -> list[Edit]:
     """The edits from this Raft log index on that commands made outside a release."""
     return [edit for edit in service.edits if edit.index >= index and not edit.release]
 
@@ -99,7 +99,7 @@ def settings_changed_after_first_edit(service: Service, served: ServiceSpec) -> 
     return later
 
 
-def settings_of(edits: Iterable[Edit]) -> set[str]:
+def settings_changed_by(edits: Iterable[Edit]) -> set[str]:
     return {name for edit in edits for name in edit.settings}
 
 
@@ -108,7 +108,7 @@ def settings_last_changed_by_others(snapshot: Snapshot, service: Service, user: 
 
     The edits of the last release are left out if a command has superseded that release, because the rollback of that release
     changes nothing."""
-    last = snapshot.releases.last_of(service)
+    last = snapshot.releases.newest_with_service(service)
     abandoned = last.number if last and last.state == RELEASE_STATE_SUPERSEDED else None
     edits = {name: edit for edit in service.edits for name in edit.settings}
     return {name for name, edit in edits.items() if edit.user != user and edit.release != abandoned}
@@ -125,7 +125,9 @@ def describe_edit(edit: Edit, settings: Iterable[str], service: Service) -> str:
 # ---------------------------------------------------------------------------------------------------------- recording
 
 
-def with_edits(snapshot: Snapshot, changes: Iterable[Change], user: str = "", release: int = 0) -> list[Change]:
+def with_edits_recorded(
+    snapshot: Snapshot, changes: Iterable[Change], user: str = "", release: int = 0
+) -> list[Change]:
     """The same changes, but each service whose spec changes also records an `Edit`: who changed which settings."""
 
     def with_edit(change: Change) -> Change:
@@ -135,7 +137,7 @@ def with_edits(snapshot: Snapshot, changes: Iterable[Change], user: str = "", re
         if not (settings := changed_settings(old.spec, change.object.spec)):
             return change
         new = copy_of(change.object)
-        forget_failures(new, user)
+        clear_failure_marks(new, user)
         edit = new.edits.add(index=snapshot.index, user=user, release=release, settings=sorted(settings))
         edit.revision_id = new.revision_id
         edit.served_revision_id = new.revision_id if new.revision_id == old.revision_id else new.previous_revision_id
@@ -148,7 +150,9 @@ def with_edits(snapshot: Snapshot, changes: Iterable[Change], user: str = "", re
 
 def _index_of_edit_to_drop(edits: Sequence[Edit]) -> int:
     """The index of the oldest edit whose settings were all changed again, or else of the oldest edit."""
-    covered = (place for place, edit in enumerate(edits) if settings_of(edits[place + 1 :]).issuperset(edit.settings))
+    covered = (
+        place for place, edit in enumerate(edits) if settings_changed_by(edits[place + 1 :]).issuperset(edit.settings)
+    )
     return next(covered, 0)
 
 
@@ -159,13 +163,13 @@ def _last_edit_before(service: Service, version: int) -> Edit | None:
 # ----------------------------------------------------------------------------------------------------- failed commands
 
 
-def note_failure(service: Service, version: int, user: str, now: float) -> list[Change]:
+def record_failed_command(service: Service, version: int, user: str, now: float) -> list[Change]:
     """Records that the user's command has failed. `version` is the version that the command gave the service."""
     changed = copy_of(service)
     edit = _last_edit_before(changed, version)
     if edit is None or edit.user != user or edit.release:
         return []
-    forget_failures(changed, user)
+    clear_failure_marks(changed, user)
     edit.failed_at.CopyFrom(timestamp(now))
     return [Update(changed)]
 
@@ -176,23 +180,23 @@ def recent_failed_edit(service: Service, user: str, now: float) -> Edit | None:
     return next((edit for edit in failed if now < seconds_of(edit.failed_at) + FAILURE_MEMORY), None)
 
 
-def is_failure_undone(snapshot: Snapshot, service: Service, failed: Edit) -> bool:
+def is_failed_edit_rolled_back(snapshot: Snapshot, service: Service, failed: Edit) -> bool:
     return change_of_command(service, failed.index + 1).is_undone(snapshot)
 
 
-def forget_undone_failure(snapshot: Snapshot, service: Service, user: str, now: float) -> list[Change]:
+def forget_failed_edit_if_rolled_back(snapshot: Snapshot, service: Service, user: str, now: float) -> list[Change]:
     """Returns the changes that forget the user's failed command, if its change was rolled back already.
 
     Call this after a rollback that was refused or had nothing to do. The user's next rollback is then an ordinary one."""
     failed = recent_failed_edit(service, user, now)
-    if failed is None or not is_failure_undone(snapshot, service, failed):
+    if failed is None or not is_failed_edit_rolled_back(snapshot, service, failed):
         return []
     changed = copy_of(service)
-    forget_failures(changed, user)
+    clear_failure_marks(changed, user)
     return [Update(changed)]
 
 
-def forget_failures(service: Service, user: str) -> None:
+def clear_failure_marks(service: Service, user: str) -> None:
     """Clears the failure marks from the user's edits. Changes `service`, which must be a copy."""
     for edit in service.edits:
         if edit.user == user:

@@ -5,19 +5,19 @@ from swarm.basics.ids import IdSource
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.roles import role_of
-from orchestrator.core.queries.update_status import set_status
+from orchestrator.core.queries.update_status import set_update_status
 from orchestrator.core.services.databases import (
-    has_only_added_since,
-    is_other_version,
+    has_only_added_files_since,
     last_writing_revision,
     may_convert_data,
     rollback_endangers_data,
+    runs_other_version_on_same_data,
 )
 from orchestrator.core.services.edits import settings_changed_after_first_edit
-from orchestrator.core.services.gate import Proposal, admit, check_transaction
-from orchestrator.core.services.rollbacks import restored_spec
-from orchestrator.core.services.undoing import UndoReason, undo
-from orchestrator.core.services.update_defaults import failure_action
+from orchestrator.core.services.gate import ProposedServiceChange, admit, check_transaction
+from orchestrator.core.services.rollbacks import spec_after_rollback
+from orchestrator.core.services.undoing import UndoReason, undo_service_change
+from orchestrator.core.services.update_defaults import effective_failure_action
 from orchestrator.core.store import Change, Snapshot, copy_of
 
 
@@ -30,7 +30,7 @@ def apply_failure_action(
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         return with_update_paused(snapshot, service, reason, now)
     previous = rollback_target(snapshot, service)
-    if failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK:
+    if effective_failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK:
         try:
             if not has_old_spec:  # the previous revision belongs to an earlier update
                 raise FailedPrecondition("only ports changed")
@@ -40,7 +40,7 @@ def apply_failure_action(
             if previous is not None and rollback_endangers_data(snapshot, service, previous.spec):
                 service = copy_of(service)
                 service.previous_revision_id = ""  # so `deploy || service rollback` does not do it either
-    if previous and snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
+    if previous and snapshot.releases.irreversible_between(previous, snapshot.revisions[service.revision_id]):
         service = copy_of(service)
         service.previous_revision_id = ""  # so no client advises a rollback
     return with_update_paused(snapshot, service, reason, now)
@@ -61,9 +61,9 @@ def undo_only_first_edit(
         UndoReason(types.UPDATE_CAUSE_FAILURE, back.update_status.reason),
         snapshot.revisions[back.revision_id],
     )
-    undone = undo(snapshot, failed, back.spec, why, now, ids=ids, kept=kept, target=target)
+    undone = undo_service_change(snapshot, failed, back.spec, why, now, ids=ids, kept=kept, target=target)
     try:
-        changes = admit(snapshot, Proposal(failed, *undone, is_rollback=True)).changes
+        changes = admit(snapshot, ProposedServiceChange(failed, *undone, is_rollback=True)).changes
         check_transaction(snapshot, changes, None)
     except SwarmError:
         return []  # they cannot stand alone
@@ -74,12 +74,14 @@ def with_update_paused(snapshot: Snapshot, service: types.Service, reason: str, 
     """A copy of the service whose update or rollback is paused."""
     changed = copy_of(service)
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
-        set_status(changed, types.UPDATE_STATE_ROLLBACK_PAUSED, now, cause=service.update_status.cause, reason=reason)
+        set_update_status(
+            changed, types.UPDATE_STATE_ROLLBACK_PAUSED, now, cause=service.update_status.cause, reason=reason
+        )
         served = snapshot.revisions.get(service.previous_revision_id)
         if served is not None and served.number in changed.rolled_back_revisions:
             changed.rolled_back_revisions.remove(served.number)  # a rollback that has failed does not count
     else:
-        set_status(changed, types.UPDATE_STATE_PAUSED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
+        set_update_status(changed, types.UPDATE_STATE_PAUSED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
     return changed
 
 
@@ -92,8 +94,8 @@ def rollback_target(snapshot: Snapshot, service: types.Service) -> types.Service
     opened = last_writing_revision(snapshot, service) if may_convert_data(snapshot, service) else None
     if previous is None or opened is None or opened.id == service.revision_id:
         return previous
-    is_between = is_other_version(opened.spec, previous.spec)
-    return opened if is_between and not has_only_added_since(snapshot, service, previous.spec) else previous
+    is_between = runs_other_version_on_same_data(opened.spec, previous.spec)
+    return opened if is_between and not has_only_added_files_since(snapshot, service, previous.spec) else previous
 
 
 def _insists_on_rollback(snapshot: Snapshot, service: types.Service) -> bool:
@@ -118,16 +120,16 @@ def _start_rollback(
         raise FailedPrecondition(f"{gone} of the previous version was removed")
     if rollback_endangers_data(snapshot, service, previous.spec) and not _insists_on_rollback(snapshot, service):
         raise FailedPrecondition("the new version may have converted its data")
-    if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
+    if one_way := snapshot.releases.irreversible_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(f"release {one_way.number} is one-way")
-    restored, problem = restored_spec(snapshot, service, previous)
+    restored, problem = spec_after_rollback(snapshot, service, previous)
     failed = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
     if any(task.status.data == types.DATA_OUTCOME_RESTORED for task in failed):
         reason += "; it had answered no client, so its data returned to the snapshot"
     if problem:
         reason += f"; it keeps its routes, because {problem}"
-    back, _ = undo(
+    back, _ = undo_service_change(
         snapshot, service, restored, UndoReason(types.UPDATE_CAUSE_FAILURE, reason), now, ids=ids, target=previous
     )
-    check_transaction(snapshot, admit(snapshot, Proposal(service, back, is_rollback=True)).changes, None)
+    check_transaction(snapshot, admit(snapshot, ProposedServiceChange(service, back, is_rollback=True)).changes, None)
     return back

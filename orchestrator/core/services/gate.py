@@ -18,29 +18,37 @@ from orchestrator.core.queries.replica_volumes import exclusive_volumes
 from orchestrator.core.services import checks
 from orchestrator.core.services.closed_paths import take_over_closed_paths
 from orchestrator.core.services.databases import downgrade_warning, rollback_endangers_data
-from orchestrator.core.services.declarations.labels import label_warnings
-from orchestrator.core.services.declarations.quorums import check_failover, health_warnings
-from orchestrator.core.services.declarations.singletons import check_no_canary, singleton_warnings
+from orchestrator.core.services.declarations.labels import quorum_label_warnings
+from orchestrator.core.services.declarations.quorums import check_quorum_has_no_failover, missing_health_check_warnings
+from orchestrator.core.services.declarations.singletons import check_singleton_has_no_canary, singleton_warnings
 from orchestrator.core.services.downtime import downtime_warnings
-from orchestrator.core.services.guard_warnings import guard_warnings
-from orchestrator.core.services.inherited_files import inherited_files_warnings
-from orchestrator.core.services.isolation import check_clones, save_routes_in_clones, take_domains_from_clones
-from orchestrator.core.services.placement_warnings import placement_warnings
+from orchestrator.core.services.guard_warnings import route_guard_warnings
+from orchestrator.core.services.inherited_files import old_image_files_warnings
+from orchestrator.core.services.isolation import check_clone_isolation, save_routes_in_clones, take_domains_from_clones
+from orchestrator.core.services.placement_warnings import unmet_constraint_warnings
 from orchestrator.core.services.quotas import check_quotas
 from orchestrator.core.services.routes import check_routes
-from orchestrator.core.services.sole_writers import lease_warnings, never_overlaps_tasks, order_warnings
-from orchestrator.core.services.splits import split_warnings
-from orchestrator.core.services.upgrades import snapshot_warnings
+from orchestrator.core.services.sole_writers import (
+    ignored_start_first_warnings,
+    never_overlaps_tasks,
+    unlabelled_shared_writer_warnings,
+)
+from orchestrator.core.services.splits import split_volume_warnings
+from orchestrator.core.services.upgrades import missing_volume_snapshot_warnings
 from orchestrator.core.services.virtual_ips import check_virtual_ips
 from orchestrator.core.store import Change, Create, Snapshot, Update, merge_changes
 from orchestrator.core.teams.admission import check_changes
 from orchestrator.core.volumes.mount_changes import check_declared_options
-from orchestrator.core.volumes.single_writers import check_regained_volumes, check_writers, writer_warnings
+from orchestrator.core.volumes.single_writers import (
+    check_no_second_writer,
+    check_volumes_not_taken_over,
+    new_second_writer_warnings,
+)
 from orchestrator.core.volumes.slot_declarations import declare_slot_volumes
 from orchestrator.validation.services import check_kernel_names, check_mount_placeholders
 
 
-class Admitted(NamedTuple):
+class AdmittedChanges(NamedTuple):
     """The changes to the store that have passed the checks, and the warnings to show to the user."""
 
     changes: list[Change]
@@ -48,7 +56,7 @@ class Admitted(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Proposal:
+class ProposedServiceChange:
     """A change of one service, for `admit` to check.
 
     `old` is empty for a new service. The spec of `new` names its objects by id."""
@@ -58,26 +66,28 @@ class Proposal:
     revisions: Sequence[Change] = ()  # that are written with it
     taken: Sequence[Change] = ()  # other services lose the routes that it takes
     is_rollback: bool = False
-    in_release: bool = False  # or in its check; a release asks for the `split_warnings` of all its services together
+    in_release: bool = (
+        False  # or in its check; a release asks for the `split_volume_warnings` of all its services together
+    )
 
 
 # Each raises a SwarmError.
-_CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
+_CHECKS: Sequence[Callable[[Snapshot, ProposedServiceChange], None]] = (
     lambda snapshot, it: checks.check_name_free(snapshot, it.new.spec.name, own=it.old),
     lambda snapshot, it: check_kernel_names(it.new.spec, known=it.old.spec),
     lambda snapshot, it: None if it.is_rollback else check_mount_placeholders(it.new.spec, known=it.old.spec),
     lambda snapshot, it: checks.check_published_ports(snapshot, it.new.spec, service_id=it.old.id),
     lambda snapshot, it: check_routes(snapshot, it.new.spec, it.old.spec),
-    lambda snapshot, it: check_writers(snapshot, it.new.spec),
-    lambda snapshot, it: check_no_canary(it.new),
-    lambda snapshot, it: check_regained_volumes(snapshot, it.old, it.new.spec) if it.is_rollback else None,
+    lambda snapshot, it: check_no_second_writer(snapshot, it.new.spec),
+    lambda snapshot, it: check_singleton_has_no_canary(it.new),
+    lambda snapshot, it: check_volumes_not_taken_over(snapshot, it.old, it.new.spec) if it.is_rollback else None,
     lambda snapshot, it: None if it.is_rollback else check_declared_options(snapshot, it.new.spec, it.old.spec),
     lambda snapshot, it: check_virtual_ips(snapshot, it.new.spec),
     lambda snapshot, it: checks.check_dependencies(snapshot, it.new.spec, known=it.old.spec),
 )
 
 
-def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
+def admit(snapshot: Snapshot, proposal: ProposedServiceChange) -> AdmittedChanges:
     """Checks a proposal, and returns its changes and warnings. Raises the error of the first check that refuses the change."""
     old, new = proposal.old, proposal.new
     if yielded := take_domains_from_clones(snapshot, new.spec):
@@ -92,7 +102,7 @@ def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
     if old.spec.routes and not new.spec.routes:
         changes += save_routes_in_clones(snapshot, old.spec)
     volumes = () if proposal.is_rollback else declare_slot_volumes(snapshot, new)
-    return Admitted([*yielded, *changes, *volumes], list(_warnings_for_change(snapshot, proposal, changes)))
+    return AdmittedChanges([*yielded, *changes, *volumes], list(_warnings_for_change(snapshot, proposal, changes)))
 
 
 def check_transaction(
@@ -108,37 +118,39 @@ def check_transaction(
     if has_signatures:
         check_trust(snapshot, changes)
     check_quotas(snapshot, changes)
-    check_failover(snapshot, changes)
-    check_clones(snapshot, changes)
+    check_quorum_has_no_failover(snapshot, changes)
+    check_clone_isolation(snapshot, changes)
 
 
-def _warnings_for_change(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change]) -> Iterator[str]:
+def _warnings_for_change(
+    snapshot: Snapshot, proposal: ProposedServiceChange, changes: Sequence[Change]
+) -> Iterator[str]:
     old, new = proposal.old, proposal.new
     if is_singleton(new.spec) or not never_overlaps_tasks(snapshot, new):
-        yield from writer_warnings(snapshot, new.spec, old.spec)
-    yield from order_warnings(snapshot, old, new)
-    yield from lease_warnings(snapshot, old, new)
-    yield from guard_warnings(snapshot, old, new, rollback=proposal.is_rollback)
-    yield from checks.avoidance_warnings(snapshot, new.spec, known=old.spec)
-    yield from label_warnings(new.spec, old.spec)
+        yield from new_second_writer_warnings(snapshot, new.spec, old.spec)
+    yield from ignored_start_first_warnings(snapshot, old, new)
+    yield from unlabelled_shared_writer_warnings(snapshot, old, new)
+    yield from route_guard_warnings(snapshot, old, new, rollback=proposal.is_rollback)
+    yield from checks.unknown_avoided_service_warnings(snapshot, new.spec, known=old.spec)
+    yield from quorum_label_warnings(new.spec, old.spec)
     yield from _autoscale_warnings(snapshot, old, new)
     yield from _new_database_replica_warnings(snapshot, old, new)
-    yield from health_warnings(old.spec, new.spec)
+    yield from missing_health_check_warnings(old.spec, new.spec)
     yield from singleton_warnings(new.spec, old.spec)
     if volume_mounts(new.spec.task) and not proposal.in_release:
-        yield from split_warnings(snapshot.with_changes(changes), [new])
+        yield from split_volume_warnings(snapshot.with_changes(changes), [new])
     if proposal.is_rollback and rollback_endangers_data(snapshot, old, new.spec):
         yield downgrade_warning(new.spec)
     if new.revision_id != old.revision_id:
-        yield from placement_warnings(snapshot, old, new)
+        yield from unmet_constraint_warnings(snapshot, old, new)
     if proposal.is_rollback or new.revision_id == old.revision_id:
         return
     if old.canary.tasks and new.revision_id != old.canary.revision_id:
         canary = f'the canary of service "{old.spec.name}" (revision {old.canary.revision})'
         yield f"this update ends {canary} without promoting it"
     yield from downtime_warnings(snapshot, new.spec)
-    yield from inherited_files_warnings(snapshot, new)
-    yield from snapshot_warnings(snapshot, old, new.spec)
+    yield from old_image_files_warnings(snapshot, new)
+    yield from missing_volume_snapshot_warnings(snapshot, old, new.spec)
 
 
 def _new_database_replica_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:

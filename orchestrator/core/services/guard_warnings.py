@@ -17,8 +17,8 @@ from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import Cluster, Service, ServiceRevision, ServiceSpec
 
 from orchestrator.core.allocator.networks import DEFAULT_POOLS
-from orchestrator.core.queries.clone_guards import spec_with_served_routes
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clone_guards import spec_with_effective_routes
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.queries.routes import closed_login_message
 from orchestrator.core.queries.task_networks import networks_of
 from orchestrator.core.store import Create, Snapshot, Update
@@ -29,7 +29,7 @@ BRIDGE_POOL = "172.16.0.0/12"  # contains the first subnets that nodes choose fo
 _network = lru_cache(maxsize=8192)(ip_network)  # each subnet of a route is compared with each node
 
 
-def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollback: bool = False) -> list[str]:
+def route_guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollback: bool = False) -> list[str]:
     """Warns if a change removes a route's guard (`basic-auth`, `allow`, `login`) or lets requests bypass it.
 
     A rollback gets a warning if it keeps a newer guard. `before` is empty for a new service. `snapshot` is the state
@@ -45,11 +45,11 @@ def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollb
             else _lost_guard_warnings(snapshot, old, _spec_with_effective_routes(snapshot, before, after))
         ),
         *(warning for warning in _guard_bypass_warnings(snapshot, new) if warning not in known),
-        *console_warnings(snapshot, [new]),
+        *login_without_console_warnings(snapshot, [new]),
     ]
 
 
-def console_warnings(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Iterator[str]:
+def login_without_console_warnings(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Iterator[str]:
     for spec in specs:
         if problem := closed_login_message(snapshot, spec):
             yield f'service "{spec.name}" {problem}; `{ENABLE}` turns it on'
@@ -68,9 +68,11 @@ def _spec_with_effective_routes(snapshot: Snapshot, before: Service, after: Serv
     """The changed spec with the routes that the proxies will really use.
 
     A cloned stack keeps the `basic-auth`, `allow` and `login` of its original, even if its Compose file leaves them out."""
-    if clone_owning(snapshot, after.spec.name) is None:
+    if find_owning_clone(snapshot, after.spec.name) is None:
         return after.spec
-    return spec_with_served_routes(snapshot.with_changes([Update(after) if before.id else Create(after)]), after.spec)
+    return spec_with_effective_routes(
+        snapshot.with_changes([Update(after) if before.id else Create(after)]), after.spec
+    )
 
 
 def _lost_guard_warnings(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:

@@ -9,13 +9,13 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes import anonymous
 
 
-def inherited_files_warnings(snapshot: Snapshot, new: Service) -> Iterator[str]:
+def old_image_files_warnings(snapshot: Snapshot, new: Service) -> Iterator[str]:
     """Warns of each anonymous volume in which the new image will find the old image's files.
 
     `snapshot` is from before the update. A database gets no warning, because it is meant to continue with its files."""
     paths = set[str]()
     for key, _ in snapshot.tasks.slots(new.id) if anonymous.has_anonymous_data(snapshot, new) else ():
-        for each in anonymous.required_by_slot(snapshot, new, key):
+        for each in anonymous.anonymous_volumes_pinning_slot(snapshot, new, key):
             is_new_image = each.holder.service_id == new.id and anonymous.has_other_image(
                 snapshot, each.holder, new.spec
             )

@@ -11,7 +11,7 @@ from swarm.specs.https.routes import without_routes
 from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.core.queries.clones import clone_owning, stack_named
+from orchestrator.core.queries.clones import find_owning_clone, stack_named
 from orchestrator.core.store import Change, Kind, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.stacks.isolation import Confinement, leaves_node
@@ -26,7 +26,7 @@ def take_domains_from_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Chan
     if not domains or not any(each.copy.source == spec.labels.get(STACK_LABEL) for each in clones):
         return []
     for service in snapshot.services.routed():
-        clone = clone_owning(snapshot, service.spec.name)
+        clone = find_owning_clone(snapshot, service.spec.name)
         if clone is None or clone.copy.source != spec.labels.get(STACK_LABEL):
             continue
         if lost := [
@@ -53,7 +53,7 @@ def save_routes_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]
     return changes
 
 
-def check_clones(before: Snapshot, changes: Collection[Change]) -> None:
+def check_clone_isolation(before: Snapshot, changes: Collection[Change]) -> None:
     """Raises FailedPrecondition if the changes would break the isolation of a cloned stack."""
     if not any(stack.HasField("copy") for stack in before.table(kinds.STACK)):
         return
@@ -66,7 +66,7 @@ def check_clones(before: Snapshot, changes: Collection[Change]) -> None:
             or _specs_of_object(after, kind, new) == _specs_of_object(before, kind, old)
         ):
             continue
-        stack = clone_owning(after, new.spec.name) or stack_named(after, new.spec.labels.get(STACK_LABEL, ""))
+        stack = find_owning_clone(after, new.spec.name) or stack_named(after, new.spec.labels.get(STACK_LABEL, ""))
         if not stack.HasField("copy"):
             continue
         lost = [

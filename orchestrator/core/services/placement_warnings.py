@@ -11,7 +11,7 @@ from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.store import Snapshot
 
 
-def placement_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+def unmet_constraint_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
     """Warns if no node meets the constraints of a global service. `old` is empty for a new service."""
     texts = constraints_of(snapshot, new.spec)
     if not mode_name(new.spec).startswith("global") or not texts or UNFINISHED_DEPLOY in texts:

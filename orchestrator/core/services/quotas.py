@@ -23,7 +23,7 @@ from swarm.specs.teams.quotas import MEASURES, unlimited, usage_of
 from swarm.v1.teams_pb2 import Quota, TeamSpec, TeamUsage
 from swarm.v1.types_pb2 import Service, ServiceSpec
 
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.queries.pods import pod_of
 from orchestrator.core.queries.update_status import is_automatic_rollback
 from orchestrator.core.store import Kind, kinds
@@ -43,7 +43,7 @@ class _QuotaCategory(Enum):
 
 
 def _quota_category_of(snapshot: Snapshot, name: str) -> _QuotaCategory:
-    clone = clone_owning(snapshot, name)
+    clone = find_owning_clone(snapshot, name)
     if clone is None:
         return _QuotaCategory.PRODUCTION
     return _QuotaCategory.REHEARSAL if clone.copy.rehearsal_id else _QuotaCategory.PREVIEW

@@ -18,11 +18,11 @@ def _link_declared_volumes(snapshot: Snapshot, container: types.ContainerSpec) -
         if mount.type == types.MOUNT_TYPE_VOLUME and mount.source:
             volume = snapshot.table(kinds.VOLUME).by_name(mount.source)
             if volume is not None:
-                check_driver(mount, volume.spec)
+                check_volume_driver(mount, volume.spec)
                 mount.declared.id, mount.declared.name = volume.id, volume.spec.name
 
 
-def check_driver(mount: types.Mount, declared: types.VolumeSpec) -> None:
+def check_volume_driver(mount: types.Mount, declared: types.VolumeSpec) -> None:
     """Raises InvalidArgument if the mount names another plugin than the one that the managers store for the volume.
 
     The stored spec overrides a mount's options, but must not replace its plugin."""
@@ -65,7 +65,7 @@ def with_object_ids(snapshot: Snapshot, spec: types.ServiceSpec) -> types.Servic
                 f'service "{spec.name}": secret "{variable.name[:80]}" of the variable {variable.target} was not found; '
                 "create it with `swarmctl secret create`"
             )
-    for kind, reference in kinds.references(stored.task):
+    for kind, reference in kinds.references_in_task_spec(stored.task):
         found = find(snapshot, kind, reference.id or reference.name)
         reference.id, reference.name = found.id, found.spec.name
     resolve_route_secrets(snapshot, stored)

@@ -15,8 +15,8 @@ from swarm.specs.storage.replicas import may_share_volume
 from swarm.specs.storage.volumes import has_primary
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Service, ServiceSpec
 
-from orchestrator.core.queries.clones import clone_owning
-from orchestrator.core.queries.replica_volumes import Sharing, common_volumes, sharing_of
+from orchestrator.core.queries.clones import find_owning_clone
+from orchestrator.core.queries.replica_volumes import VolumeSharing, volume_sharing_of, volumes_written_by_all_replicas
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 
@@ -30,14 +30,14 @@ def check_replica_volumes(before: Snapshot, after: Snapshot, names: Iterable[str
 
 def check_canary_volumes(snapshot: Snapshot, service: Service) -> None:
     """Raises FailedPrecondition if a canary would share a volume with the only task of a possible database."""
-    names = common_volumes(snapshot, service.spec) if most_replicas(service.spec) == 1 else []
-    sharing = sharing_of(snapshot, service) if names else None
-    if sharing is Sharing.EXCLUSIVE:
+    names = volumes_written_by_all_replicas(snapshot, service.spec) if most_replicas(service.spec) == 1 else []
+    sharing = volume_sharing_of(snapshot, service) if names else None
+    if sharing is VolumeSharing.EXCLUSIVE:
         raise FailedPrecondition(
             f'service "{service.spec.name}" is a database, so a canary could not share its volume {names[0]}, '
             "and would serve an empty one; update it without --canary"
         )
-    if sharing is Sharing.UNDECLARED:
+    if sharing is VolumeSharing.UNDECLARED:
         raise FailedPrecondition(
             f'service "{service.spec.name}" writes to the volume {names[0]}, and does not say whether a canary may share it; '
             f"if it may, give the service the label {DATABASE_LABEL}=false; otherwise update it without --canary"
@@ -66,7 +66,7 @@ def snapshot_with_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Sna
 
 def _shared_volume_errors(before: Snapshot, after: Snapshot, new: Service) -> Iterator[str]:
     spec = new.spec
-    if not may_share_volume(spec) or clone_owning(after, spec.name):
+    if not may_share_volume(spec) or find_owning_clone(after, spec.name):
         return
     names, old = _volumes_needing_sharing_decision(after, new), before.services.by_name(spec.name)
     if names and old is not None and most_replicas(spec) <= most_replicas(old.spec):
@@ -76,7 +76,7 @@ def _shared_volume_errors(before: Snapshot, after: Snapshot, new: Service) -> It
     count = f"{'up to ' if spec.autoscale.max_replicas else ''}{most_replicas(spec)} replicas"
     prefix = f"{spec.labels[STACK_LABEL]}_" if STACK_LABEL in spec.labels else ""
     in_slots = f"name the volume {names[0].removeprefix(prefix)}-{{{{.Task.Slot}}}}"
-    if sharing_of(after, new) is Sharing.EXCLUSIVE:
+    if volume_sharing_of(after, new) is VolumeSharing.EXCLUSIVE:
         yield (
             f'service "{spec.name}" is a database, and its {count} would write to the one volume {names[0]}, '
             f"which has a primary node; {in_slots}, or if they may share the files, add the label {DATABASE_LABEL}=false"
@@ -91,10 +91,10 @@ def _shared_volume_errors(before: Snapshot, after: Snapshot, new: Service) -> It
 
 def _volumes_needing_sharing_decision(snapshot: Snapshot, service: Service) -> list[str]:
     """The volumes for which the user must say whether the replicas share the files or get a volume each."""
-    names = common_volumes(snapshot, service.spec)
-    match sharing_of(snapshot, service) if names else None:
-        case Sharing.UNDECLARED:
+    names = volumes_written_by_all_replicas(snapshot, service.spec)
+    match volume_sharing_of(snapshot, service) if names else None:
+        case VolumeSharing.UNDECLARED:
             return names
-        case Sharing.EXCLUSIVE:  # all tasks go to the primary node, so only one could ever run
+        case VolumeSharing.EXCLUSIVE:  # all tasks go to the primary node, so only one could ever run
             return [name for name in names if has_primary(volume_named(snapshot, name))]
     return []

@@ -16,19 +16,19 @@ from orchestrator.core.queries.update_status import is_automatic_rollback, is_pa
 from orchestrator.core.services.changes import check_updatable, scale_sidecars, update_service
 from orchestrator.core.services.databases import may_convert_data
 from orchestrator.core.services.edits import (
-    OwnChange,
+    TrackedChange,
     change_of_command,
-    forget_failures,
-    is_failure_undone,
+    clear_failure_marks,
+    is_failed_edit_rolled_back,
     recent_failed_edit,
+    settings_changed_by,
     settings_last_changed_by_others,
-    settings_of,
 )
-from orchestrator.core.services.gate import Admitted, Proposal, admit
-from orchestrator.core.services.rollbacks import restored_spec, restored_whole_spec
+from orchestrator.core.services.gate import AdmittedChanges, ProposedServiceChange, admit
+from orchestrator.core.services.rollbacks import spec_after_full_rollback, spec_after_rollback
 from orchestrator.core.services.routes import resolve_route_secrets
-from orchestrator.core.services.undoing import UndoReason, earlier_revision, undo
-from orchestrator.core.services.verdicts import last_served_revision_id
+from orchestrator.core.services.undoing import UndoReason, default_rollback_revision, undo_service_change
+from orchestrator.core.services.verdicts import last_successful_revision_id
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 
@@ -41,29 +41,35 @@ def roll_back_service(
     *,
     ids: IdSource,
     toggles: bool = False,
-) -> Admitted:
+) -> AdmittedChanges:
     """Restores the task spec of revision `number`. If that is 0, it restores the last successful one before the current.
 
     A canary always ends. Without a number, a service with a canary gets no other change, and a rollback that is under
     way continues unchanged. With `toggles`, the service returns to the previous revision even if that was rolled back,
     as in Docker.
 
-    `restored_spec` says which other settings are restored. Raises FailedPrecondition, Conflict, NotFound."""
+    `spec_after_rollback` says which other settings are restored. Raises FailedPrecondition, Conflict, NotFound."""
     check_updatable(service, version or service.meta.version)
     if service.HasField("canary") and number in (0, snapshot.revisions[service.revision_id].number):
         changed = copy_of(service)
         changed.ClearField("canary")
-        return Admitted([Update(changed)])
+        return AdmittedChanges([Update(changed)])
     if not number and _is_further_rollback_needless(snapshot, service):
-        return Admitted([], [f"service {service.spec.name} went back already; --to chooses an earlier revision"])
+        return AdmittedChanges([], [f"service {service.spec.name} went back already; --to chooses an earlier revision"])
     is_rolling_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED
     if not number and is_rolling_back and not is_automatic_rollback(service):
-        return Admitted([], [f"service {service.spec.name} is rolling back already; --to chooses another revision"])
+        return AdmittedChanges(
+            [], [f"service {service.spec.name} is rolling back already; --to chooses another revision"]
+        )
     if number:
         return _roll_back_to_revision(
             snapshot, service, _find_revision_by_number(snapshot, service, number), now, ids=ids
         )
-    previous = snapshot.revisions.get(service.previous_revision_id) if toggles else earlier_revision(snapshot, service)
+    previous = (
+        snapshot.revisions.get(service.previous_revision_id)
+        if toggles
+        else default_rollback_revision(snapshot, service)
+    )
     if previous is None:
         raise FailedPrecondition(_why_no_previous_revision(snapshot, service))
     _check_not_one_way(snapshot, service, previous)
@@ -72,7 +78,7 @@ def roll_back_service(
 
 def restore_previous_spec(
     snapshot: Snapshot, service: types_pb2.Service, now: float, *, ids: IdSource
-) -> Admitted | None:
+) -> AdmittedChanges | None:
     """Restores all settings from before the last update through Docker's API, as `docker service rollback` does.
 
     Returns None if the caller must use `roll_back_service` instead. Raises FailedPrecondition, Conflict, NotFound."""
@@ -89,7 +95,7 @@ def restore_previous_spec(
     if is_barred or service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED:
         return None
     resolve_route_secrets(snapshot, before)
-    restored, problem = restored_whole_spec(snapshot, service, before)
+    restored, problem = spec_after_full_rollback(snapshot, service, before)
     if restored == service.spec and is_automatic_rollback(service):
         return None
     _check_spec_can_be_restored(snapshot, service, restored, "its previous spec", problem)
@@ -97,15 +103,15 @@ def restore_previous_spec(
         update = update_service(snapshot, service, restored, service.meta.version, ids=ids, is_rollback=True)
     else:
         _check_not_one_way(snapshot, service, target)
-        changed, revisions = undo(snapshot, service, restored, UndoReason(), now, ids=ids, target=target)
+        changed, revisions = undo_service_change(snapshot, service, restored, UndoReason(), now, ids=ids, target=target)
         keep_count(service, changed)
         update = _admit_rollback(snapshot, service, changed, revisions)
     return scale_sidecars(snapshot, service, restored, update)
 
 
-def undo_own_failure(
+def undo_failed_command(
     snapshot: Snapshot, service: types_pb2.Service, user: str, now: float, *, ids: IdSource
-) -> Admitted | None:
+) -> AdmittedChanges | None:
     """Undoes only what the user's failed command has changed. This is the second half of `update || rollback`.
 
     Returns None if the caller must use `roll_back_service` instead. Raises FailedPrecondition, Conflict, NotFound."""
@@ -113,22 +119,22 @@ def undo_own_failure(
         return None
     own, name = change_of_command(service, failed.index + 1), service.spec.name
     service = copy_of(service)
-    forget_failures(service, user)
+    clear_failure_marks(service, user)
 
-    def without_rollback(reason: str) -> Admitted:
+    def without_rollback(reason: str) -> AdmittedChanges:
         warning = f"{reason}, so nothing rolls back; to roll back anyway, repeat the command"
-        return Admitted([Update(service)], [warning])
+        return AdmittedChanges([Update(service)], [warning])
 
     if reason := _why_nothing_to_undo(snapshot, own, failed):
         return without_rollback(reason)
     has_own_tasks = failed.served_revision_id != failed.revision_id
     served = snapshot.revisions.get(
-        failed.served_revision_id if has_own_tasks else last_served_revision_id(snapshot, service)
+        failed.served_revision_id if has_own_tasks else last_successful_revision_id(snapshot, service)
     )
     if served is None:
         return None
-    restored = restored_spec(snapshot, service, served)[0]
-    kept = settings_of(own.later) | settings_last_changed_by_others(snapshot, service, user)
+    restored = spec_after_rollback(snapshot, service, served)[0]
+    kept = settings_changed_by(own.later) | settings_last_changed_by_others(snapshot, service, user)
     spec = with_settings(restored, service.spec, kept)
     if spec.task == service.spec.task:
         return (
@@ -139,32 +145,34 @@ def undo_own_failure(
     _check_not_one_way(snapshot, service, served)
     undone = _roll_back_to_revision(snapshot, service, served, now, ids=ids, kept=kept)
     notes = [f"service {name} keeps the changes of other commands"] if spec != restored else []
-    return Admitted(undone.changes, [*undone.warnings, *notes])
+    return AdmittedChanges(undone.changes, [*undone.warnings, *notes])
 
 
-def result_if_nothing_failed(snapshot: Snapshot, service: types_pb2.Service, user: str, now: float) -> Admitted | None:
+def result_if_nothing_failed(
+    snapshot: Snapshot, service: types_pb2.Service, user: str, now: float
+) -> AdmittedChanges | None:
     """The result of `rollback --if-failed`, if the user has no failed change to undo. None otherwise."""
     name, failed = service.spec.name, recent_failed_edit(service, user, now)
     if failed is None:
-        return Admitted([], [f"you have no failed change of service {name} to undo, so it stays as it is"])
-    if is_failure_undone(snapshot, service, failed):
-        return Admitted([], [f"your last change of service {name} was rolled back already"])
+        return AdmittedChanges([], [f"you have no failed change of service {name} to undo, so it stays as it is"])
+    if is_failed_edit_rolled_back(snapshot, service, failed):
+        return AdmittedChanges([], [f"your last change of service {name} was rolled back already"])
     return None
 
 
-def _why_nothing_to_undo(snapshot: Snapshot, own: OwnChange, failed: types_pb2.Edit) -> str:
+def _why_nothing_to_undo(snapshot: Snapshot, own: TrackedChange, failed: types_pb2.Edit) -> str:
     """Says why a failed command has left nothing to undo. Empty if a rollback may have something to undo."""
     change = f"your last change of service {own.service.spec.name}"
     if sentence := own.describe_overriding_edit():
         return f"your last change was overtaken when {sentence}"
-    if failed.revision_id == failed.served_revision_id == last_served_revision_id(snapshot, own.service):
+    if failed.revision_id == failed.served_revision_id == last_successful_revision_id(snapshot, own.service):
         return f"{change} replaced no tasks"
     return f"{change} was rolled back already" if own.later and own.is_undone(snapshot) else ""
 
 
 def _check_not_one_way(snapshot: Snapshot, service: types_pb2.Service, previous: types_pb2.ServiceRevision) -> None:
     """Raises FailedPrecondition if a release since `previous` was approved as one-way: older versions fail on its data."""
-    if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
+    if one_way := snapshot.releases.irreversible_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(
             f'service "{service.spec.name}" failed with its previous version on the data of release {one_way.number}, '
             f"which was approved as one-way; deploy a fix, or return to its snapshots as `swarmctl status` says; "
@@ -180,9 +188,11 @@ def _roll_back_to_revision(
     *,
     ids: IdSource,
     kept: Collection[str] = (),
-) -> Admitted:
-    restored, problem = restored_spec(snapshot, service, target, takes_closed=True)
-    changed, revisions = undo(snapshot, service, restored, UndoReason(), now, ids=ids, kept=kept, target=target)
+) -> AdmittedChanges:
+    restored, problem = spec_after_rollback(snapshot, service, target, takes_closed=True)
+    changed, revisions = undo_service_change(
+        snapshot, service, restored, UndoReason(), now, ids=ids, kept=kept, target=target
+    )
     changed.ClearField("canary")
     which = "its previous version" if target.id == service.previous_revision_id else f"revision {target.number}"
     _check_spec_can_be_restored(snapshot, service, changed.spec, which, problem)
@@ -191,9 +201,9 @@ def _roll_back_to_revision(
 
 def _admit_rollback(
     snapshot: Snapshot, service: types_pb2.Service, changed: types_pb2.Service, revisions: Sequence[Change]
-) -> Admitted:
-    admitted = admit(snapshot, Proposal(service, changed, revisions, is_rollback=True))
-    return Admitted(
+) -> AdmittedChanges:
+    admitted = admit(snapshot, ProposedServiceChange(service, changed, revisions, is_rollback=True))
+    return AdmittedChanges(
         admitted.changes, [*admitted.warnings, *_undone_rotation_warnings(snapshot, service.spec, changed.spec)]
     )
 
@@ -238,7 +248,7 @@ def _why_no_previous_revision(snapshot: Snapshot, service: types_pb2.Service) ->
     elif (
         is_paused(service)
         and may_convert_data(snapshot, service)
-        and last_served_revision_id(snapshot, service) == service.revision_id
+        and last_successful_revision_id(snapshot, service) == service.revision_id
     ):
         reason = "has opened its data with the new version, and an earlier one may not read it"
     elif service.rolled_back_revisions:
@@ -256,7 +266,7 @@ def _is_further_rollback_needless(snapshot: Snapshot, service: types_pb2.Service
     if is_paused(service):
         return False
     has_asked = service.spec.update.failure_action == types_pb2.FAILURE_ACTION_ROLLBACK
-    last = snapshot.releases.last_of(service)
+    last = snapshot.releases.newest_with_service(service)
     failed = last and snapshot.releases.failed_release_undone_by(last)
     if last and failed and any(each.revision_id == service.revision_id for each in last.services):
         return not (has_asked and failed.failed_service == service.spec.name)

@@ -3,8 +3,8 @@
 from swarm.rules.restores import is_isolated
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Cluster
 
-from orchestrator.core.queries.isolated_nodes import is_from_original
-from orchestrator.core.queries.update_status import set_status
+from orchestrator.core.queries.isolated_nodes import is_from_original_swarm
+from orchestrator.core.queries.update_status import set_update_status
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
@@ -17,8 +17,8 @@ def restart_updates_after_isolation(snapshot: Snapshot, cluster: Cluster, now: f
     changes: list[Change] = []
     for service in snapshot.services:
         is_updating = service.update_status.state == UPDATE_STATE_UPDATING
-        if is_updating and is_from_original(snapshot, snapshot.revisions[service.revision_id].meta):
+        if is_updating and is_from_original_swarm(snapshot, snapshot.revisions[service.revision_id].meta):
             changed = copy_of(service)
-            set_status(changed, UPDATE_STATE_UPDATING, now)
+            set_update_status(changed, UPDATE_STATE_UPDATING, now)
             changes.append(Update(changed))
     return changes

@@ -34,14 +34,14 @@ from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 
-def remember_routes(revision: ServiceRevision, service: Service) -> list[Change]:
+def save_routes_in_revision(revision: ServiceRevision, service: Service) -> list[Change]:
     """Saves the service's routes in the revision that an update is about to replace, so that a rollback finds them."""
     changed = copy_of(revision)
     _set_routes(changed.spec, service.spec.routes, service.spec.image_ports)
     return [Update(changed)] if changed != revision else []
 
 
-def restored_spec(
+def spec_after_rollback(
     snapshot: Snapshot, service: Service, target: ServiceRevision, *, takes_closed: bool = False
 ) -> tuple[ServiceSpec, str]:
     """Returns the spec after a rollback to `target`, and the reason if its routes cannot be restored.
@@ -61,7 +61,7 @@ def restored_spec(
     return (kept if problem else restored), problem
 
 
-def restored_whole_spec(snapshot: Snapshot, service: Service, before: ServiceSpec) -> tuple[ServiceSpec, str]:
+def spec_after_full_rollback(snapshot: Snapshot, service: Service, before: ServiceSpec) -> tuple[ServiceSpec, str]:
     """Returns the spec after a rollback of all settings to `before`, and the reason if its routes cannot be restored.
 
     The caller must commit the changes of `gate.admit`."""
@@ -79,7 +79,7 @@ def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.Va
     """The service's update order while its whole stack rolls back, and otherwise UNSPECIFIED.
 
     The service itself may be healthy, and must not go down because another service has failed."""
-    release = snapshot.releases.last_of(service)
+    release = snapshot.releases.newest_with_service(service)
     if release is not None and release.restores and release.state in (RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING):
         return service.spec.update.order
     return UPDATE_ORDER_UNSPECIFIED

@@ -31,7 +31,7 @@ def resolve_route_secrets(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
         secret.id, secret.name = found.id, found.spec.name
 
 
-def check_secrets(
+def check_route_secrets(
     snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec, *, skipped: Container[str] = ()
 ) -> None:
     """Checks the contents of the secrets of new and changed routes. Reading a key is slow, so call it in a thread.

@@ -8,7 +8,7 @@ from swarm.v1.types_pb2 import FileReference, FileSpec, ServiceSpec
 from orchestrator.core.store import Snapshot, kinds
 
 
-def check_new_variables(snapshot: Snapshot, spec: ServiceSpec, before: ServiceSpec) -> None:
+def check_new_secret_variables(snapshot: Snapshot, spec: ServiceSpec, before: ServiceSpec) -> None:
     """Raises InvalidArgument if a secret is no valid value for its variable.
 
     Only the variables that `before` lacks, or has from another version of their secret, are checked."""
@@ -18,7 +18,7 @@ def check_new_variables(snapshot: Snapshot, spec: ServiceSpec, before: ServiceSp
             _check_variable_value(spec, variable, snapshot.table(kinds.SECRET)[variable.id].spec)
 
 
-def check_new_content(snapshot: Snapshot, secret: FileSpec) -> None:
+def check_rotated_secret_variables(snapshot: Snapshot, secret: FileSpec) -> None:
     """Raises InvalidArgument if a service gets this secret as a variable, and the new content is no valid value."""
     for service in snapshot.services:
         if service.removing or service.spec.task.HasField("one_off"):

@@ -16,12 +16,12 @@ from orchestrator.core.store.states import is_ended
 MAX_EXTENSION = 40.0  # seconds that the watch goes on while requests fail; enough for a recovery and a verdict
 
 
-def watch_of(service: Service) -> SiteWatch | None:
+def site_watch_of(service: Service) -> SiteWatch | None:
     """The state of the period in which failing requests to the stack's domains can fail the current update, or None."""
     return service.site_watch if service.site_watch.revision_id == service.revision_id else None
 
 
-def watch_ends_at(service: Service) -> float:
+def site_watch_ends_at(service: Service) -> float:
     """The wall-clock time until which failing requests to the stack's domains can fail the update.
 
     Infinite while old tasks run. The period is extended if requests fail."""
@@ -31,7 +31,7 @@ def watch_ends_at(service: Service) -> float:
     return seconds_of(watch.old_stopped_at) + monitor_period(service.spec.update)
 
 
-def find_last_stop(snapshot: Snapshot, service: Service, now: float) -> float:
+def last_old_task_stopped_at(snapshot: Snapshot, service: Service, now: float) -> float:
     """When the last old task that may have had clients stopped. `now` if the task history no longer has the old tasks."""
     began = seconds_of(service.update_status.started_at)
     ended = (task for task in snapshot.tasks.of_service(service.id) if is_ended(task))
@@ -40,9 +40,9 @@ def find_last_stop(snapshot: Snapshot, service: Service, now: float) -> float:
     return min(now, max(stops, default=now))
 
 
-def why_watched(service: Service) -> str:
+def describe_site_watch(service: Service) -> str:
     """Says that an update has replaced all tasks, and still watches the stack's domains. Empty if it does not."""
-    watch = watch_of(service)
+    watch = site_watch_of(service)
     if watch is None or not watch.HasField("old_stopped_at") or watch.HasField("verdict"):
         return ""
     period = monitor_period(service.spec.update)

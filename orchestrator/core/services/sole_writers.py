@@ -21,10 +21,10 @@ from orchestrator.core.queries.roles import always_stops_first, is_database, rol
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
-from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.shared_storage import allowed_nodes, has_choice_of_nodes, shared_volumes
+from orchestrator.core.volumes.directories import directories_pinning_task
+from orchestrator.core.volumes.shared_storage import allowed_nodes, has_several_allowed_nodes, mounts_of_shared_storage
 from orchestrator.core.volumes.slot_data import placeholder_task
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.slots import local_volume_names
 from orchestrator.validation.services import starts_first
 
 MIN_MANAGERS = 3
@@ -40,7 +40,7 @@ def is_sole_writer(snapshot: Snapshot, service: Service) -> bool:
         return False
     if not any(_must_be_only_writer(snapshot, each, most_replicas(main)) for each in pod):
         return False
-    return not any(name for each in pod for name in local_volumes(snapshot, each.spec.task, with_fresh=False))
+    return not any(name for each in pod for name in local_volume_names(snapshot, each.spec.task, with_fresh=False))
 
 
 def never_overlaps_tasks(snapshot: Snapshot, service: Service) -> bool:
@@ -67,7 +67,7 @@ def needs_lease(snapshot: Snapshot, service: Service) -> bool:
     return may_fail_over and not _is_pinned_by_host_directory(snapshot, service)
 
 
-def order_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+def ignored_start_first_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
     """Warns that start-first has no effect on this service, if the change sets that order or replaces tasks.
 
     Singletons have their own warning."""
@@ -87,7 +87,7 @@ def order_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[s
         )
 
 
-def lease_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+def unlabelled_shared_writer_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
     """Asks for the label `swarm.database` if a possible database begins to have one replica on shared storage."""
     storage = _shared_volume_of_single_replica(snapshot, new)
     is_news = storage and storage != _shared_volume_of_single_replica(snapshot, old)
@@ -102,7 +102,7 @@ def _shared_volume_of_single_replica(snapshot: Snapshot, service: Service) -> st
     """A shared volume that the service's only replica writes to. Empty if there is none."""
     spec = service.spec
     is_single = mode_name(spec) == "replicated" and most_replicas(spec) <= 1 and not spec.task.HasField("one_off")
-    return min((each.source for each in shared_volumes(snapshot, spec.task)), default="") if is_single else ""
+    return min((each.source for each in mounts_of_shared_storage(snapshot, spec.task)), default="") if is_single else ""
 
 
 def _main_service_and_sidecars(snapshot: Snapshot, service: Service) -> Sequence[Service]:
@@ -113,7 +113,7 @@ def _main_service_and_sidecars(snapshot: Snapshot, service: Service) -> Sequence
 
 def _has_several_allowed_nodes(snapshot: Snapshot, service: Service) -> bool:
     main = _main_service_and_sidecars(snapshot, service)[0]
-    return has_choice_of_nodes(snapshot, main.id, main.spec.task)
+    return has_several_allowed_nodes(snapshot, main.id, main.spec.task)
 
 
 def _may_run_on_excluded_node(snapshot: Snapshot, service: Service) -> bool:
@@ -126,7 +126,7 @@ def _may_run_on_excluded_node(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _must_be_only_writer(snapshot: Snapshot, service: Service, replicas: int) -> bool:
-    volumes = list(shared_volumes(snapshot, service.spec.task))
+    volumes = list(mounts_of_shared_storage(snapshot, service.spec.task))
     if any(is_single_writer(each.volume.spec, volume_named(snapshot, each.source).spec) for each in volumes):
         return True
     return (
@@ -149,7 +149,7 @@ def _may_write_to_file_server(snapshot: Snapshot, service: Service) -> bool:
 def _is_pinned_by_host_directory(snapshot: Snapshot, service: Service) -> bool:
     main = _main_service_and_sidecars(snapshot, service)[0]
     return most_replicas(main.spec) <= 1 and any(
-        each.data.node_id for each in directories_of(snapshot, placeholder_task(main, 1))
+        each.data.node_id for each in directories_pinning_task(snapshot, placeholder_task(main, 1))
     )
 
 

@@ -7,16 +7,16 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.companions import linked_groups
-from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.companions import groups_sharing_volumes
+from orchestrator.core.volumes.primary_nodes import volumes_with_primary
 from orchestrator.core.volumes.slots import find_slot_node
 
 
-def split_warnings(snapshot: Snapshot, services: Iterable[types.Service]) -> Iterator[str]:
+def split_volume_warnings(snapshot: Snapshot, services: Iterable[types.Service]) -> Iterator[str]:
     """Warns if any of these services shares volumes with others, and they have their data on different nodes.
 
     Each group of services that share volumes gets one warning."""
-    for linked in linked_groups(snapshot, services):
+    for linked in groups_sharing_volumes(snapshot, services):
         places = {(each.spec.name, node_id) for each in linked for node_id in _nodes_with_data(snapshot, each)}
         if len({node_id for _, node_id in places}) > 1:
             shown = some_of(sorted(f"{name} on {snapshot.nodes.name_of(node_id)}" for name, node_id in places))

@@ -20,9 +20,9 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec
 
-from orchestrator.core.queries.update_status import is_automatic_rollback, set_status
+from orchestrator.core.queries.update_status import is_automatic_rollback, set_update_status
 from orchestrator.core.services.revisions import next_revision
-from orchestrator.core.services.verdicts import last_served_revision_id, served_revisions_with
+from orchestrator.core.services.verdicts import last_successful_revision_id, successful_revisions_with
 from orchestrator.core.store import Change, Create, Snapshot, copy_of
 
 
@@ -40,7 +40,7 @@ class UndoResult(NamedTuple):
     revisions: list[Change]  # new ones, which must be written with it
 
 
-def undo(
+def undo_service_change(
     snapshot: Snapshot,
     service: Service,
     before: ServiceSpec,
@@ -57,7 +57,9 @@ def undo(
     revision that ran successfully."""
     is_requested = why.cause == types.UPDATE_CAUSE_REQUEST
     served = (
-        target if target and not is_requested else snapshot.revisions.get(last_served_revision_id(snapshot, service))
+        target
+        if target and not is_requested
+        else snapshot.revisions.get(last_successful_revision_id(snapshot, service))
     )
     spec = safe = with_settings(before, service.spec, kept)
     if served is not None and not is_job(spec):
@@ -71,23 +73,23 @@ def undo(
 
     back = _revision_with_same_tasks(snapshot, service, safe, target) or new_revision(safe)
     changed.spec.CopyFrom(spec)
-    changed.served_revisions[:] = served_revisions_with(snapshot, service, served.id if served else "")
+    changed.served_revisions[:] = successful_revisions_with(snapshot, service, served.id if served else "")
     changed.rolled_back_revisions[:] = _revision_numbers_to_skip(snapshot, changed, back)
     if spec.task != safe.task:
         changed.revision_id, changed.previous_revision_id = new_revision(spec).id, back.id
         cause = types.UPDATE_CAUSE_UNSPECIFIED if is_requested else why.cause
-        set_status(changed, types.UPDATE_STATE_UPDATING, now, cause=cause, reason=why.reason)
+        set_update_status(changed, types.UPDATE_STATE_UPDATING, now, cause=cause, reason=why.reason)
     else:
         # If a requested rollback fails, the next one returns to what served. Nothing returns to what has failed.
         changed.revision_id = back.id
         changed.previous_revision_id = served.id if is_requested and served and served.id != back.id else ""
-        set_status(changed, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=why.cause, reason=why.reason)
+        set_update_status(changed, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=why.cause, reason=why.reason)
     if served is not None and served.id == back.id:
         changed.waiting = False  # it has served, so a dependency that failed since must not hold it back
     return UndoResult(changed, created)
 
 
-def earlier_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | None:
+def default_rollback_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | None:
     """The target of a requested rollback: the last revision that ran successfully and was not rolled back.
 
     After a rollback that has failed, it is the revision that ran before that rollback."""

@@ -18,15 +18,15 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_PAUSED, UPDATE_STATE_ROLLBACK_STARTED, Service, UpdateConfig
 
-from orchestrator.core.queries.advice import origin_of
-from orchestrator.core.queries.pods import main_of, sidecars_of
+from orchestrator.core.queries.advice import origin_of_settings
+from orchestrator.core.queries.pods import main_service_of, sidecars_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.roles import always_stops_first
 from orchestrator.core.queries.task_networks import is_ingress
 from orchestrator.core.services.clients import clients_using_ports
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
-from orchestrator.core.volumes.anonymous import written_path
+from orchestrator.core.volumes.anonymous import path_with_inherited_data
 
 DEFAULT_MONITOR = 5.0  # seconds
 HURRIED_SLOTS = 4  # an urgent rollback replaces this many slots at once, or all slots in about this many batches
@@ -34,13 +34,13 @@ HURRIED_SLOTS = 4  # an urgent rollback replaces this many slots at once, or all
 METRICS_PORTS = range(9100, 10000)  # of Prometheus's exporters; workers have them too
 
 
-def is_safe_swarm(snapshot: Snapshot) -> bool:
+def swarm_has_safe_updates(snapshot: Snapshot) -> bool:
     return snapshot.cluster is not None and snapshot.cluster.spec.safe_updates
 
 
 def has_safe_updates(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
     """Whether the swarm has `safe_updates` on, and the service is no job and does not use Docker's defaults."""
-    return is_safe_swarm(snapshot) and not spec.docker_defaults and not is_job(spec)
+    return swarm_has_safe_updates(snapshot) and not spec.docker_defaults and not is_job(spec)
 
 
 def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
@@ -63,14 +63,14 @@ def _may_be_used_as_job(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
     return stored is None or not any(task.status.open_ports for task in snapshot.tasks.of_service(stored.id))
 
 
-def failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.FailureAction.ValueType:
+def effective_failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.FailureAction.ValueType:
     """The service's failure action for updates. If it sets none and the swarm's defaults apply, that is a rollback."""
     if not spec.update.failure_action and has_safe_defaults(snapshot, spec):
         return types.FAILURE_ACTION_ROLLBACK
     return spec.update.failure_action
 
 
-def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
+def default_update_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
     """Whether the service's updates, rollbacks and moves start the new task first or stop the old one first, by default.
 
     If the result is unspecified, updates stop first, but rebalancing and the shutdown of a host start first. A service
@@ -88,19 +88,23 @@ def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrd
     return types.UPDATE_ORDER_UNSPECIFIED if _has_no_stack_or_route(spec) else types.UPDATE_ORDER_STOP_FIRST
 
 
-def effective_update(snapshot: Snapshot, service: types.Service) -> types.UpdateConfig:
+def effective_update_config(snapshot: Snapshot, service: types.Service) -> types.UpdateConfig:
     """The service's update settings with the swarm's defaults."""
     config = deepcopy(service.spec.update)
-    config.failure_action = failure_action(snapshot, service.spec)
-    config.order = config.order or default_order(snapshot, service)
-    if is_singleton(service.spec) or always_stops_first(snapshot, service) or written_path(snapshot, service):
+    config.failure_action = effective_failure_action(snapshot, service.spec)
+    config.order = config.order or default_update_order(snapshot, service)
+    if (
+        is_singleton(service.spec)
+        or always_stops_first(snapshot, service)
+        or path_with_inherited_data(snapshot, service)
+    ):
         config.order = types.UPDATE_ORDER_STOP_FIRST
     return config
 
 
 def would_start_first(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the service's updates start the new task first, as long as no task has written to an anonymous volume."""
-    order = service.spec.update.order or default_order(snapshot, service)
+    order = service.spec.update.order or default_update_order(snapshot, service)
     is_allowed = not (is_singleton(service.spec) or always_stops_first(snapshot, service))
     return order == types.UPDATE_ORDER_START_FIRST and is_allowed
 
@@ -110,7 +114,7 @@ def serving_task(snapshot: Snapshot, service: types.Service) -> types.Task | Non
     return next((task for task in snapshot.tasks.of_service(service.id) if is_serving(task) and not task.canary), None)
 
 
-def open_ports(snapshot: Snapshot, service: types.Service) -> set[int]:
+def client_ports_of_service(snapshot: Snapshot, service: types.Service) -> set[int]:
     """The TCP ports on which the service accepts connections now, except for metrics."""
     return client_ports(serving_task(snapshot, service) or types.Task())
 
@@ -125,10 +129,10 @@ def has_sidecar_outside_pod(snapshot: Snapshot, service: types.Service) -> bool:
 
     Such a sidecar joins a new task only after the old one has exited. The open ports may be the sidecar's own."""
     users = snapshot.services.using_network_of(service.spec.name)
-    return any(main_of(snapshot, other.id) is None for other in users)
+    return any(main_service_of(snapshot, other.id) is None for other in users)
 
 
-def must_stop_first(sidecar: types.Service) -> bool:
+def sidecar_forces_stop_first(sidecar: types.Service) -> bool:
     """Whether this sidecar forces its main service to stop the old task first, whatever that service's update order is."""
     is_allowed = sidecar.spec.update.order == types.UPDATE_ORDER_START_FIRST
     return is_singleton(sidecar.spec) or (not is_allowed and any(_describe_exclusive_resources(sidecar.spec.task)))
@@ -169,7 +173,10 @@ def _reasons_against_overlap(snapshot: Snapshot, service: types.Service) -> Iter
         yield "another service uses its network"
     if not all(map(is_ingress, spec.ports)):
         yield "it uses a host port"
-    if found := DATABASE_PORTS & {*open_ports(snapshot, service), *(port.target_port for port in spec.ports)}:
+    if found := DATABASE_PORTS & {
+        *client_ports_of_service(snapshot, service),
+        *(port.target_port for port in spec.ports),
+    }:
         yield f"port {min(found)} is that of a database"
     if always_stops_first(snapshot, service):
         yield "it is a database"
@@ -185,7 +192,7 @@ def _serves_requests(snapshot: Snapshot, service: types.Service) -> bool:
 
 def clients_of(snapshot: Snapshot, service: types.Service) -> Iterator[types.Service]:
     """The services of the same stack that depend on this one, or name one of its open ports in their settings."""
-    return clients_using_ports(snapshot, service, open_ports(snapshot, service))
+    return clients_using_ports(snapshot, service, client_ports_of_service(snapshot, service))
 
 
 def follows_rollback_settings(service: Service) -> bool:
@@ -211,7 +218,7 @@ def parallelism_advice(snapshot: Snapshot, service: Service, count: int) -> str:
         command = swarmctl(
             "service update --detach --no-resolve-image? --update-parallelism {} {}", is_unpinned, count, spec.name
         )
-    return origin_of(snapshot, spec.labels).lasting(command)
+    return origin_of_settings(snapshot, spec.labels).lasting(command)
 
 
 def monitor_period(config: UpdateConfig) -> float:
@@ -229,16 +236,16 @@ def seconds_before_replacing(service: Service) -> float:
     return 0.0 if is_urgent_rollback(service) else monitor_period(active_update_config(service))
 
 
-def slots_at_once(service: Service, slots: int) -> int:
+def max_slots_updating_at_once(service: Service, slots: int) -> int:
     """In how many slots the update or rollback in force may prepare or start new tasks at the same time.
 
     While most requests fail, a rollback replaces several slots at once, unless the user has set a parallelism. It does
     not replace all at once, because their old tasks may still run."""
     config = active_update_config(service)
     may_widen = is_urgent_rollback(service) and not config.parallelism and not service.spec.ordered
-    return max(parallelism(config, slots), max(HURRIED_SLOTS, slots // HURRIED_SLOTS) if may_widen else 1)
+    return max(effective_parallelism(config, slots), max(HURRIED_SLOTS, slots // HURRIED_SLOTS) if may_widen else 1)
 
 
-def parallelism(config: UpdateConfig, slots: int) -> int:
+def effective_parallelism(config: UpdateConfig, slots: int) -> int:
     """How many slots an update with these settings may replace at the same time."""
     return max(1, slots) if config.all_at_once else config.parallelism or 1

@@ -16,11 +16,11 @@ from swarm.specs.storage.volumes import is_directory, volume_mounts
 from swarm.specs.storage.writers import written_paths, written_volumes
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.queries.roles import Role, has_data, may_keep_data, role_of
 from orchestrator.core.queries.update_status import is_paused, is_rollback
 from orchestrator.core.services import databases
-from orchestrator.core.services.update_defaults import failure_action
+from orchestrator.core.services.update_defaults import effective_failure_action
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_ended, is_live
 from orchestrator.core.store.task_table import slot_key
@@ -47,13 +47,15 @@ class DataSettings:
             key = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")  # so a clone has the same
             new.hostname = f"{re.sub('[^a-z0-9]', '-', key.lower())[:40]}-slot{new.slot or new.node_id[:8]}"
         slot = _tasks_showing_data_state(service, new, snapshot.tasks.in_slot(service.id, slot_key(new)))
-        ready = next((task for task in reversed(slot) if databases.was_ready(task, _spec_of(snapshot, task))), None)
+        ready = next(
+            (task for task in reversed(slot) if databases.was_task_ready(task, _spec_of(snapshot, task))), None
+        )
         if self._has_data and role.is_database and not role.is_recorded:
             new.expected.has_no_timeout = True
         elif self._has_data and ready and (new.desired_state == types.TASK_STATE_READY or not is_live(ready)):
             new.expected.least_timeout = 2 * ready.status.start_seconds
         earlier = _spec_of(snapshot, ready) if ready else databases.spec_before_rename(snapshot, spec)
-        if earlier and databases.is_other_version(earlier, spec):
+        if earlier and databases.runs_other_version_on_same_data(earlier, spec):
             self._protect_data_from_new_version(new, role, ready, slot[slot.index(ready) + 1 :] if ready else slot)
         return new
 
@@ -113,13 +115,13 @@ def _plan_data_upgrade(
     Retries take no volume snapshots, which would displace the good one."""
     for task in reversed(attempts):
         is_repeated = task.revision_id == new.revision_id and task.status.data == types.DATA_OUTCOME_UNCHANGED
-        if is_repeated or databases.may_have_written(task):
+        if is_repeated or databases.may_have_changed_data(task):
             at = task.upgrade.snapshot_at if task.upgrade.HasField("snapshot_at") else None
             return types.DataUpgrade(snapshot_at=at, takes_snapshot=task.upgrade.takes_snapshot and not is_ended(task))
-    if _has_volume_snapshots_off(service.spec) or clone_owning(snapshot, service.spec.name):
+    if _has_volume_snapshots_off(service.spec) or find_owning_clone(snapshot, service.spec.name):
         return types.DataUpgrade()
     is_over = is_paused(service) or service.update_status.state == types.UPDATE_STATE_COMPLETED
-    rolls_back = failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK and not is_over
+    rolls_back = effective_failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK and not is_over
     upgrade = types.DataUpgrade(takes_snapshot=True, restores=rolls_back and not quorum_of(service.spec))
     # The files that the last attempt has saved may be named after this second, or the next.
     upgrade.snapshot_at.seconds = new.status.at.seconds + 2 * bool(attempts)
@@ -132,10 +134,13 @@ def _gets_volume_snapshot_of_release(
     """Whether the service's volumes get the volume snapshot that is taken once for all tasks of the release.
 
     Rollbacks and retries take none, because it would displace the good one."""
-    is_retry = any(task.revision_id == new.revision_id and databases.may_have_written(task) for task in attempts)
+    is_retry = any(task.revision_id == new.revision_id and databases.may_have_changed_data(task) for task in attempts)
     is_return = is_rollback(service) and new.revision_id == service.revision_id
     return not (
-        is_retry or is_return or _has_volume_snapshots_off(service.spec) or clone_owning(snapshot, service.spec.name)
+        is_retry
+        or is_return
+        or _has_volume_snapshots_off(service.spec)
+        or find_owning_clone(snapshot, service.spec.name)
     )
 
 
@@ -143,7 +148,7 @@ def _released_at(snapshot: Snapshot, service: types.Service, new: types.Task) ->
     """When the release or update of the new task was created.
 
     All its tasks get the same second, so that a volume which they share gets one snapshot."""
-    release = snapshot.releases.last_of(service)
+    release = snapshot.releases.newest_with_service(service)
     if release is not None and any(each.revision_id == new.revision_id for each in release.services):
         return release.meta.created_at.seconds
     return (snapshot.revisions.get(new.revision_id) or service).meta.created_at.seconds
@@ -153,9 +158,9 @@ def _has_volume_snapshots_off(spec: types.ServiceSpec) -> bool:
     return label_of(spec, SNAPSHOT_LABEL) is False
 
 
-def snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.ServiceSpec) -> Iterator[str]:
+def missing_volume_snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.ServiceSpec) -> Iterator[str]:
     """Warns if a service gets a new version, and some of its data gets no volume snapshot before that."""
-    if not (databases.may_be_database(spec) and databases.is_other_version(old.spec, spec)):
+    if not (databases.may_be_database(spec) and databases.runs_other_version_on_same_data(old.spec, spec)):
         return
     if _has_volume_snapshots_off(spec) and not databases.may_convert_data(snapshot, old):
         return

@@ -25,11 +25,15 @@ from swarm.specs.storage.roles import has_no_start_timeout
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.core.queries.closed_ports import has_closed_port
+from orchestrator.core.queries.closed_ports import has_route_to_closed_port
 from orchestrator.core.queries.restarts import exited_by_itself, failures_in_a_row, restart_at, running_seconds
 from orchestrator.core.queries.servers import is_server
 from orchestrator.core.queries.update_status import is_paused, is_rollback
-from orchestrator.core.services.databases import has_opened_data, may_convert_data, may_have_written
+from orchestrator.core.services.databases import (
+    may_convert_data,
+    may_current_revision_have_written,
+    may_have_changed_data,
+)
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.services.update_defaults import active_update_config, monitor_period
 from orchestrator.core.store import Snapshot
@@ -43,19 +47,19 @@ _TRANSIENT_CAUSES = (types.TASK_CAUSE_HOST_RESTARTED, types.TASK_CAUSE_IMAGE_UND
 # ------------------------------------------------------------------------------------------------------ has it failed?
 
 
-def failed_task(service: types.Service, slot: Sequence[types.Task], now: float) -> types.Task | None:
+def task_failing_update(service: types.Service, slot: Sequence[types.Task], now: float) -> types.Task | None:
     """The task of this slot that makes the service's current update or rollback fail. None if there is none."""
     began, monitor = seconds_of(service.update_status.started_at), monitor_period(active_update_config(service))
     for task in reversed(slot):
         if task.revision_id != service.revision_id or seconds_of(task.meta.created_at) < began:
             continue
-        if task.verdict.failure or (is_unready(task) and unready_until(service, task) <= now):
+        if task.verdict.failure or (is_unready(task) and readiness_deadline(service, task) <= now):
             return task
         if has_no_start_timeout(task) and task.status.state == types.TASK_STATE_STARTING and task.status.error:
             return task  # it is overdue, but its node does not stop a database
         is_early = exited_by_itself(task) and running_seconds(task) <= monitor
         counts = (is_early and not _was_meant_to_exit(service, task, slot)) or _has_crashed_in_update(service, task)
-        if counts and not is_retried(service, task, slot):
+        if counts and not is_retried_after_transient_failure(service, task, slot):
             return task
     return None
 
@@ -79,9 +83,9 @@ def crash_after_update(snapshot: Snapshot, service: types.Service, before: types
         for slot in slots
         for task in slot
         if task.revision_id == service.revision_id and seconds_of(task.meta.created_at) >= began
-        if _has_crashed_in_update(service, task) and not is_retried(service, task, slot)
+        if _has_crashed_in_update(service, task) and not is_retried_after_transient_failure(service, task, slot)
     }
-    return update_failure(service, list(crashed.values()), sum(any(map(is_wanted, slot)) for slot in slots))
+    return why_update_failed(service, list(crashed.values()), sum(any(map(is_wanted, slot)) for slot in slots))
 
 
 def _was_meant_to_exit(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
@@ -90,7 +94,7 @@ def _was_meant_to_exit(service: types.Service, task: types.Task, slot: Sequence[
     return may_end and task.status.state == types.TASK_STATE_COMPLETE
 
 
-def is_retried(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
+def is_retried_after_transient_failure(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
     """Whether an exited task had a transient failure, and is retried without failing the update."""
     spec, cause = service.spec, cause_of(task.status)
     if cause not in _TRANSIENT_CAUSES and not (cause == types.TASK_CAUSE_STEP_FAILED and spec.retries_steps):
@@ -103,12 +107,12 @@ def is_retried(service: types.Service, task: types.Task, slot: Sequence[types.Ta
     return is_in_time and is_restarted and task.consecutive_failures < MAX_RETRIES
 
 
-def unready_until(service: types.Service, task: types.Task) -> float:
+def readiness_deadline(service: types.Service, task: types.Task) -> float:
     """When an update stops waiting for a new task to become ready again."""
     return seconds_of(task.meta.updated_at) + (start_timeout(service.spec) or inf)
 
 
-def update_failure(service: types.Service, failed: Sequence[types.Task], slots: int) -> str:
+def why_update_failed(service: types.Service, failed: Sequence[types.Task], slots: int) -> str:
     """Says why the update has failed. Empty if it continues. `failed` has one task for each failed slot."""
     config = active_update_config(service)
     is_tolerated = not failed or len(failed) / max(1, slots) <= config.max_failure_ratio
@@ -121,7 +125,7 @@ def update_failure(service: types.Service, failed: Sequence[types.Task], slots: 
     return f"{count}{_task_name_of(task)}: {why}"
 
 
-def start_failure(
+def why_service_cannot_start(
     snapshot: Snapshot, service: types.Service, pending: Sequence[types.Task], ended: Sequence[types.Task]
 ) -> str:
     """Why a service does not converge outside of an update, for example after it was created. Empty if it still may.
@@ -135,7 +139,7 @@ def start_failure(
         task
         for task in pending
         if exited_by_itself(task) and failures_in_a_row(task) >= MAX_FAILURES_IN_A_ROW
-        if not is_retried(service, task, snapshot.tasks.in_slot(service.id, slot_key(task)))
+        if not is_retried_after_transient_failure(service, task, snapshot.tasks.in_slot(service.id, slot_key(task)))
     ]
     if failed:
         rest = f"{failures_in_a_row(failed[0])} times in a row; the swarm keeps restarting it"
@@ -173,7 +177,7 @@ def is_stuck_in_paused_update(snapshot: Snapshot, service: types.Service) -> boo
 
 
 def _is_task_working(service: types.Service, task: types.Task) -> bool:
-    return is_serving(task) and not task.verdict.failure and not has_closed_port(service, task)
+    return is_serving(task) and not task.verdict.failure and not has_route_to_closed_port(service, task)
 
 
 def has_crashed(task: types.Task) -> bool:
@@ -188,12 +192,12 @@ def _task_name_of(task: types.Task) -> str:
 # ------------------------------------------------------------------------------------------------------ has it served?
 
 
-def last_served_revision_id(snapshot: Snapshot, service: types.Service) -> str:
+def last_successful_revision_id(snapshot: Snapshot, service: types.Service) -> str:
     """The id of the current revision if it has run successfully, else of the previous one. Empty if there is none."""
     return service.revision_id if _is_valid_rollback_target(snapshot, service) else service.previous_revision_id
 
 
-def served_revisions_with(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
+def successful_revisions_with(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
     """The numbers of the revisions that have run successfully (`Service.served_revisions`), with this revision added."""
     revision = snapshot.revisions.get(revision_id)
     if revision is None:
@@ -201,7 +205,7 @@ def served_revisions_with(snapshot: Snapshot, service: types.Service, revision_i
     return sorted({*service.served_revisions, revision.number})[-KEPT_REVISIONS:]
 
 
-def served_by_revision(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
+def success_by_revision(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
     """Whether each revision has run successfully, by its id.
 
     The canary is left out, and so are the revisions before the first known success. A revision whose update has paused is no
@@ -210,9 +214,9 @@ def served_by_revision(snapshot: Snapshot, service: types.Service) -> dict[str, 
     last = (
         service.previous_revision_id
         if is_stuck_in_paused_update(snapshot, service)
-        else last_served_revision_id(snapshot, service)
+        else last_successful_revision_id(snapshot, service)
     )
-    served = served_revisions_with(snapshot, service, last if has_begun else "")
+    served = successful_revisions_with(snapshot, service, last if has_begun else "")
     return {
         revision.id: revision.number in served
         for revision in snapshot.revisions.of_service(service.id)
@@ -235,7 +239,7 @@ def _is_valid_rollback_target(snapshot: Snapshot, service: types.Service) -> boo
     It should if the revision has run successfully, or if it may have converted the service's data."""
     if (
         may_convert_data(snapshot, service)
-        and has_opened_data(snapshot, service)
+        and may_current_revision_have_written(snapshot, service)
         and not _has_only_added_files(snapshot, service)
     ):
         return True  # so that no earlier version gets its data by accident
@@ -245,7 +249,7 @@ def _is_valid_rollback_target(snapshot: Snapshot, service: types.Service) -> boo
 def _has_only_added_files(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the tasks of the current revision have only added files."""
     own = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
-    return all(task.status.has_only_added for task in own if may_have_written(task))
+    return all(task.status.has_only_added for task in own if may_have_changed_data(task))
 
 
 def _has_current_revision_succeeded(snapshot: Snapshot, service: types.Service) -> bool:

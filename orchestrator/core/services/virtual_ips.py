@@ -3,7 +3,7 @@
 from swarm.basics.errors import AlreadyExists, InvalidArgument
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.allocator.networks import AddressPool, NetworkPool
+from orchestrator.core.allocator.networks import AddressPool, NetworkAllocator
 from orchestrator.core.allocator.rotation import Rotation
 from orchestrator.core.store import Snapshot
 from orchestrator.validation.services import address_subject, check_fixed_address
@@ -25,7 +25,7 @@ def check_virtual_ips(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
         for other in holders:
             if other.spec.name != spec.name and not other.removing:
                 raise AlreadyExists(f'{subject}: service "{other.spec.name}" has it; choose another one')
-        allocated = NetworkPool(snapshot, (), Rotation()).allocate(network) or network  # a new one lacks a gateway
+        allocated = NetworkAllocator(snapshot, (), Rotation()).allocate(network) or network  # a new one lacks a gateway
         if not holders and not AddressPool(snapshot, allocated, Rotation()).take_virtual_ip(wanted.virtual_ip):
             raise InvalidArgument(f"{subject}: choose a free address of {network.spec.subnet}")
 

@@ -15,11 +15,11 @@ WATCH_PERIOD = 30.0  # seconds; on a busy host, a Celery worker with a missing i
 WHY_WATCHED = f"is watched for {WATCH_PERIOD:g} s, because it has neither a port nor a health check"
 
 
-def watched_until(snapshot: Snapshot, service: types.Service, now: float) -> float | None:
+def worker_watched_until(snapshot: Snapshot, service: types.Service, now: float) -> float | None:
     """The wall-clock time until which an update waits to see whether its first new task crashes, or None."""
     # A new task reports its ports a moment after its start, so those of the old version count too.
     revision_ids = (service.revision_id, service.previous_revision_id)
-    if not _may_need_longer_monitoring(service) or any(map(snapshot.tasks.any_listening, revision_ids)):
+    if not _may_need_longer_monitoring(service) or any(map(snapshot.tasks.has_task_with_open_port, revision_ids)):
         return None
     began, ends = seconds_of(service.update_status.started_at), []
     for task in snapshot.tasks.of_revision(service.revision_id):

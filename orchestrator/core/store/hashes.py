@@ -30,6 +30,6 @@ def hashes_of(snapshot: Snapshot) -> dict[str, int]:
     return hashes
 
 
-def difference(one: Mapping[str, int], other: Mapping[str, int]) -> Difference:
+def differing_kinds(one: Mapping[str, int], other: Mapping[str, int]) -> Difference:
     """The kinds whose hashes differ between two managers, each with the XOR of the two hashes."""
     return frozenset((name, own ^ other.get(name, 0)) for name, own in one.items() if own != other.get(name, 0))

@@ -8,7 +8,7 @@ from google.protobuf.field_mask_pb2 import FieldMask
 from orchestrator.core.store import copy_of, kind_of
 
 
-def without_hidden(obj: Any, *, listed: bool = False) -> Any:
+def without_hidden_fields(obj: Any, *, listed: bool = False) -> Any:
     """The object without its hidden fields. If `listed` is set, also without the fields that lists leave out."""
     kind = kind_of(obj)
     hidden = kind.hidden + (kind.unlisted if listed else ())
@@ -21,7 +21,7 @@ def without_hidden(obj: Any, *, listed: bool = False) -> Any:
     return bare
 
 
-def keep_hidden(new: Any, old: Any) -> None:
+def keep_hidden_fields(new: Any, old: Any) -> None:
     """Copies missing hidden fields from `old` to `new`. Clients cannot send them back, because they never see them."""
     for path in kind_of(new).hidden:
         parent, name = _parent(new, path)

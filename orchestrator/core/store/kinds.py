@@ -204,7 +204,7 @@ def key_of(obj: StoreObject) -> Key:
     return _BY_MESSAGE[type(obj)], obj.id
 
 
-def references(task: types.TaskSpec) -> Iterator[tuple[Kind[Any], Reference]]:
+def references_in_task_spec(task: types.TaskSpec) -> Iterator[tuple[Kind[Any], Reference]]:
     """All references of a task spec to objects, each with the object's kind."""
     for kind in KINDS.values():
         if kind.named_by is not None:
@@ -214,7 +214,7 @@ def references(task: types.TaskSpec) -> Iterator[tuple[Kind[Any], Reference]]:
 
 def keys_used_by_task(task: types.TaskSpec) -> Iterator[Key]:
     """The keys of all objects that a stored task spec refers to."""
-    return ((kind, reference.id) for kind, reference in references(task))
+    return ((kind, reference.id) for kind, reference in references_in_task_spec(task))
 
 
 def keys_used_by(spec: types.ServiceSpec) -> Iterator[Key]:

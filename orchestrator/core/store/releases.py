@@ -26,7 +26,7 @@ class ReleaseTable(Table[Release]):
         """The release of the stack `name` that has this number."""
         return next((each for each in self.named(name) if each.number == number), None)
 
-    def last_of(self, service: Service) -> Release | None:
+    def newest_with_service(self, service: Service) -> Release | None:
         """The newest release of the service's stack that has created or updated the service."""
         releases = reversed(self.of_stack(service.spec.labels.get(STACK_LABEL, "")))
         return next((each for each in releases if any(entry.id == service.id for entry in each.services)), None)
@@ -36,7 +36,7 @@ class ReleaseTable(Table[Release]):
         failed = (each for each in self.named(rollback.stack) if each.state == RELEASE_STATE_ROLLED_BACK)
         return next((each for each in failed if (each.undone_by or each.number + 1) == rollback.number), None)
 
-    def one_way_between(self, earlier: ServiceRevision, later: ServiceRevision) -> Release | None:
+    def irreversible_between(self, earlier: ServiceRevision, later: ServiceRevision) -> Release | None:
         """A release that is marked as irreversible, and was made after the revision `earlier` but not after `later`.
 
         A rollback of the service from `later` to `earlier` would undo that release. None if there is no such release.

@@ -73,7 +73,7 @@ class ServiceTable(Table[Service]):
         """The stack's services that other containers reach under this host name."""
         return self._find("host name", (stack, name))
 
-    def mentioning(self, stack: str, host: str, port: int) -> tuple[Service, ...]:
+    def mentioning_address(self, stack: str, host: str, port: int) -> tuple[Service, ...]:
         """The stack's services whose command or environment variables contain this host and port."""
         return self._find("mention", (stack, host, port))
 

@@ -103,7 +103,9 @@ class Snapshot:
         if any(used.network not in self.networks and used.network not in PREDEFINED_NETWORKS for used in task.networks):
             return "a network"
         gone = (
-            f'{kind.name} "{used.name}"' for kind, used in kinds.references(task) if self.get(kind, used.id) is None
+            f'{kind.name} "{used.name}"'
+            for kind, used in kinds.references_in_task_spec(task)
+            if self.get(kind, used.id) is None
         )
         return next(gone, "")
 

@@ -73,7 +73,7 @@ class Table[T: StoreObject]:
     def ids(self) -> Iterable[str]:
         return self._objects.keys()
 
-    def with_prefix(self, prefix: str) -> list[T]:
+    def with_id_prefix(self, prefix: str) -> list[T]:
         """The objects whose id begins with `prefix`."""
         return [obj for id_, obj in self._objects.items() if id_.startswith(prefix)]
 
@@ -196,7 +196,7 @@ class NodeTable(Table[Node]):
         Without a `service_id`: the nodes that have any anonymous volumes, or that must remove some."""
         return self._find("anonymous", service_id)
 
-    def with_contents(self, name: str) -> tuple[Node, ...]:
+    def with_volume_or_copy(self, name: str) -> tuple[Node, ...]:
         """The nodes that report a volume of this name, or a copy of it."""
         return self._find("contents", name)
 
@@ -279,7 +279,7 @@ class VolumeTable(Table[Volume]):
 
     __slots__ = ()
 
-    def with_primary(self, node_id: str) -> tuple[Volume, ...]:
+    def with_primary_node(self, node_id: str) -> tuple[Volume, ...]:
         """The volumes whose files on this node are the ones in use."""
         return self._find("primary", node_id)
 
@@ -290,7 +290,7 @@ class VolumeTable(Table[Volume]):
     def in_copy_set(self, copy_set: str) -> tuple[Volume, ...]:
         return self._find("set", copy_set)
 
-    def ids_in_set(self, copy_set: str) -> tuple[str, ...]:
+    def ids_in_copy_set(self, copy_set: str) -> tuple[str, ...]:
         return self._index.get(("set", copy_set), ())
 
     def ids_with_copy_on(self, node_id: str) -> tuple[str, ...]:

@@ -183,21 +183,21 @@ class TaskTable(Table[Task]):
     def count_of_service(self, service_id: str) -> int:
         return sum(self.count_by_state(service_id).values())
 
-    def any_wanted(self, service_id: str) -> bool:
+    def has_wanted_task(self, service_id: str) -> bool:
         """Whether the service has a task that is not marked for shutdown."""
         return any(desired < TASK_STATE_SHUTDOWN for _, desired, _ in self.count_by_state(service_id))
 
     def of_revision(self, revision_id: str) -> Iterator[Task]:
         return self._with_ids(self._tally("revision", revision_id))
 
-    def any_of_revision(self, revision_id: str) -> bool:
+    def has_task_of_revision(self, revision_id: str) -> bool:
         return bool(self._tally("revision", revision_id))
 
-    def any_listening(self, revision_id: str) -> bool:
+    def has_task_with_open_port(self, revision_id: str) -> bool:
         """Whether a task of the revision has reported an open port."""
         return revision_id in self._tally("listening")
 
-    def any_with_anonymous(self, service_id: str) -> bool:
+    def has_task_with_anonymous_volume(self, service_id: str) -> bool:
         """Whether a task of the service has reported an anonymous volume."""
         return service_id in self._tally("anonymous")
 
@@ -218,7 +218,7 @@ class TaskTable(Table[Task]):
         """How many tasks of the service get traffic: they are running, healthy, and not marked for shutdown."""
         return self.count_by_state(service_id).get((TASK_STATE_RUNNING, TASK_STATE_RUNNING, True), 0)
 
-    def any_completed(self, service_id: str) -> bool:
+    def has_completed_task(self, service_id: str) -> bool:
         return any(state == TASK_STATE_COMPLETE for state, _, _ in self.count_by_state(service_id))
 
     def with_problems(self, service_id: str) -> Iterator[Task]:

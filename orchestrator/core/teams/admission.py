@@ -22,10 +22,10 @@ from swarm.v1.teams_pb2 import TeamSpec
 from orchestrator.core.store import Change, Kind, Snapshot, copy_of, kinds
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.teams.images import image_name_obstacles
-from orchestrator.core.teams.obstacles import Obstacle, raise_if_any, with_subject
-from orchestrator.core.teams.references import References
+from orchestrator.core.teams.obstacles import Obstacle, raise_if_obstacles, with_subject
+from orchestrator.core.teams.references import ReferenceChecker
 from orchestrator.core.teams.settings import check_settings, forbidden_settings
-from orchestrator.core.teams.sight import OWNED_BY_NAME
+from orchestrator.core.teams.visibility import OWNED_BY_NAME
 
 _KINDS_WITH_CHECKED_SPECS: Collection[Kind[Any]] = (
     kinds.SERVICE,
@@ -120,7 +120,7 @@ def check_spec(snapshot: Snapshot, teams: Collection[str], kind: Kind[Any], spec
 
     The spec may name objects by id or by name, and these objects need not exist yet."""
     team = owning_team(snapshot, teams, kind.name, spec.name)
-    raise_if_any(team, spec_obstacles(snapshot, team, kind, spec))
+    raise_if_obstacles(team, spec_obstacles(snapshot, team, kind, spec))
 
 
 def stack_obstacles(
@@ -144,17 +144,17 @@ def stack_obstacles(
     return team, found
 
 
-def check_opening(snapshot: Snapshot, teams: Collection[str], task: types.Task, opening: Opening) -> None:
+def check_may_enter_task(snapshot: Snapshot, teams: Collection[str], task: types.Task, opening: Opening) -> None:
     """Raises PermissionDenied unless a member of these teams may open this session in the task, for example `exec`.
 
     A command in a task has the task's privileges, so members may enter only tasks that they could have started."""
     team = owning_team(snapshot, teams, "service", task.service_name)
     check_settings(team, opening)
     spec = (snapshot.revisions.get(task.revision_id) or types.ServiceRevision()).spec
-    raise_if_any(team, with_subject(f'service "{task.service_name}"', _task_obstacles(snapshot, team, spec)))
+    raise_if_obstacles(team, with_subject(f'service "{task.service_name}"', _task_obstacles(snapshot, team, spec)))
 
 
-def check_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: ReleasePolicy) -> None:
+def check_release_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: ReleasePolicy) -> None:
     """Raises PermissionDenied if a release check would run in a service that the team may not enter.
 
     A check needs the rights of `exec`. The stack stores it, so it may run later, when an administrator tries a release on
@@ -162,15 +162,15 @@ def check_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: Release
     for check in policy.checks:
         if service := snapshot.services.by_name(f"{stack}_{check.service}"):
             subject = f'x-release.checks: the running service "{service.spec.name}"'
-            raise_if_any(team, with_subject(subject, _task_obstacles(snapshot, team, service.spec)))
+            raise_if_obstacles(team, with_subject(subject, _task_obstacles(snapshot, team, service.spec)))
 
 
 def _task_obstacles(snapshot: Snapshot, team: TeamSpec, spec: types.ServiceSpec) -> Iterator[Obstacle]:
-    return chain(forbidden_settings(team, spec.task, "task."), References(snapshot, team).obstacles_in_task(spec))
+    return chain(forbidden_settings(team, spec.task, "task."), ReferenceChecker(snapshot, team).obstacles_in_task(spec))
 
 
 def spec_obstacles(snapshot: Snapshot, team: TeamSpec, kind: Kind[Any], spec: Any) -> Iterator[Obstacle]:
-    references = References(snapshot, team)
+    references = ReferenceChecker(snapshot, team)
     found = [*forbidden_settings(team, spec), *references.obstacles_in_labels(spec.labels)]
     if kind is kinds.SERVICE:
         found += references.obstacles_in_service(spec)

@@ -16,7 +16,7 @@ from orchestrator.core.teams.admission import check_spec
 from orchestrator.core.teams.sources import check_pushed_settings
 
 
-def check_author(snapshot: Snapshot, rehearsal: Release, check: ReleaseCheck, job: ServiceSpec) -> None:
+def check_author_may_run_job(snapshot: Snapshot, rehearsal: Release, check: ReleaseCheck, job: ServiceSpec) -> None:
     """Raises PermissionDenied if the author of the check could not deploy the job that runs it."""
     source = (snapshot.table(kinds.SOURCE).by_name(rehearsal.stack) or Source()).spec
     if check.HasField("author"):

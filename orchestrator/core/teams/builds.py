@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import Node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.admission import team_specs
-from orchestrator.core.teams.images import ids_of, image_owner, image_rights
+from orchestrator.core.teams.images import image_owner, image_rights, joined_team_ids
 from orchestrator.core.teams.settings import check_settings
 
 _MOUNT_NAMESPACE = "BUILDKIT_CACHE_MOUNT_NS"
@@ -32,7 +32,7 @@ _OWNER_LABEL = "swarm.team"
 _KEPT_CONTEXT = "client:"  # begins the key under which the node caches a client's build context
 
 
-def admitted_request(snapshot: Snapshot, teams: Collection[str], node: Node, method: str, data: bytes) -> bytes:
+def check_and_limit_request(snapshot: Snapshot, teams: Collection[str], node: Node, method: str, data: bytes) -> bytes:
     """Checks the first message of a member's call to the gRPC service `BuildHost`, and adds the team's rights and limits.
 
     `data` and the result are serialised. Raises PermissionDenied, FailedPrecondition."""
@@ -53,7 +53,7 @@ def _rights_of_teams(snapshot: Snapshot, teams: Collection[str]) -> ImageRights:
     return image_rights(snapshot, team_specs(snapshot, teams), digests=())
 
 
-def rights_of(snapshot: Snapshot, caller: Peer) -> ImageRights | None:
+def image_rights_of_caller(snapshot: Snapshot, caller: Peer) -> ImageRights | None:
     """Which images the caller's teams may use. None unless the caller is a team member."""
     return _rights_of_teams(snapshot, caller.deploys) if is_team_member(caller) else None
 
@@ -78,7 +78,7 @@ def allowed_build_nodes(snapshot: Snapshot, caller: Peer) -> list[Node]:
     return allowed or list(snapshot.nodes)
 
 
-def check_source(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
+def check_may_use_image(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
     """Raises PermissionDenied unless the teams may use the image with this name or id.
 
     An image that was just built or uploaded has only an id. The node that stores it knows who sent it."""
@@ -89,7 +89,7 @@ def check_source(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) 
         check_image(image_rights(snapshot, teams, digests=()), reference)
 
 
-def check_tag(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
+def check_may_name_image(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
     """Raises PermissionDenied unless one of the teams owns this image name, and the name has no digest."""
     _refuse_digest(reference)
     image_owner(snapshot, teams, reference)
@@ -130,7 +130,7 @@ def _check_and_limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], reques
 
     If the build has no tag, the limits of the caller's first team apply. That gives nothing away, because a tag could
     select any of the caller's teams."""
-    options, sender = request.options, ids_of(snapshot, teams)
+    options, sender = request.options, joined_team_ids(snapshot, teams)
     teams = _building_teams(snapshot, teams, options)
     if options.network not in ("", *PREDEFINED_NETWORKS):
         raise PermissionDenied(f"only administrators may build with --network {options.network[:80]}")
@@ -144,7 +144,7 @@ def _check_and_limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], reques
         pids=of_tasks.pids,
         pids_by_default=of_tasks.pids_by_default,
         egress=of_tasks.egress if of_tasks.HasField("egress") else None,
-        cache=ids_of(snapshot, teams),
+        cache=joined_team_ids(snapshot, teams),
         images=image_rights(snapshot, teams),
         urls=all(allows(team, Allowance.BUILD_URL) for team in teams),
     )
@@ -158,19 +158,22 @@ def _check_and_limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], reques
 
 
 def _check_tagging(snapshot: Snapshot, teams: Sequence[TeamSpec], request: TagImageRequest) -> None:
-    check_tag(snapshot, teams, request.target)
-    check_source(snapshot, teams, request.source)
+    check_may_name_image(snapshot, teams, request.target)
+    check_may_use_image(snapshot, teams, request.source)
 
 
 def _check_image_name_in_request(snapshot: Snapshot, teams: Sequence[TeamSpec], request: Any) -> None:
-    check_tag(snapshot, teams, request.reference)
+    check_may_name_image(snapshot, teams, request.reference)
 
 
 _REQUESTS: Mapping[str, tuple[Any, Callable[[Snapshot, Sequence[TeamSpec], Any], None]]] = {
     "Solve": (BuildInput, _check_and_limit_build),
     "FindLayers": (FindLayersRequest, lambda *_: None),
     "Upload": (UploadRequest, lambda *_: None),
-    "Inspect": (InspectImageRequest, lambda snapshot, teams, request: check_source(snapshot, teams, request.reference)),
+    "Inspect": (
+        InspectImageRequest,
+        lambda snapshot, teams, request: check_may_use_image(snapshot, teams, request.reference),
+    ),
     "Tag": (TagImageRequest, _check_tagging),
     "Push": (ImageRequest, _check_image_name_in_request),
     "PushIndex": (PushIndexRequest, _check_image_name_in_request),

@@ -22,7 +22,7 @@ from orchestrator.core.images import catalog
 from orchestrator.core.images.catalog import default_registry
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.service_table import ServiceTable
-from orchestrator.core.teams.obstacles import Obstacle, refusal
+from orchestrator.core.teams.obstacles import Obstacle, error_for_obstacles
 
 # Each container of a deployment asks for the rights in the same snapshot.
 _STACK_MATCHERS: WeakKeyDictionary[ServiceTable, Callable[[str], object]] = WeakKeyDictionary()
@@ -40,7 +40,7 @@ def image_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -
     for team in teams:
         if owns_image(snapshot, team, reference):
             return team
-    raise refusal(teams[0], list(image_name_obstacles(snapshot, teams[0], reference)))
+    raise error_for_obstacles(teams[0], list(image_name_obstacles(snapshot, teams[0], reference)))
 
 
 def image_name_obstacles(snapshot: Snapshot, team: TeamSpec, reference: str) -> Iterator[Obstacle]:
@@ -59,54 +59,58 @@ def image_name_obstacles(snapshot: Snapshot, team: TeamSpec, reference: str) -> 
 
 def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collection[str] | None = None) -> ImageRights:
     """The image names and digests that `teams` may use together. With `digests`, only those digests are decided."""
-    registry, names = default_registry(snapshot), closed_names(snapshot)
-    opened = {name for team in teams for name in (*allowed_names(team.allowed), *_own_name_prefixes(team, registry))}
-    decided = (*opened, *names_of_teams(snapshot))
-    built = {name for name in built_names(snapshot) if not (name in names or name.startswith(decided))}
+    registry, names = default_registry(snapshot), default_image_access(snapshot)
+    opened = {
+        name for team in teams for name in (*allowed_image_prefixes(team.allowed), *_own_name_prefixes(team, registry))
+    }
+    decided = (*opened, *image_prefixes_of_teams(snapshot))
+    built = {name for name in built_image_prefixes(snapshot) if not (name in names or name.startswith(decided))}
     closed, hidden = (
         _built_repositories_of_others(snapshot, teams, built, ImageRights(names=names)) if built else ((), ())
     )
     names |= dict.fromkeys(closed, False) | dict.fromkeys(opened, True)
-    rights = ImageRights(team=teams[0].name, default_registry=registry, names=names, sender=ids_of(snapshot, teams))
-    with_closed_digests(snapshot, rights, digests).names.update(dict.fromkeys(hidden, True))
+    rights = ImageRights(
+        team=teams[0].name, default_registry=registry, names=names, sender=joined_team_ids(snapshot, teams)
+    )
+    add_closed_digests(snapshot, rights, digests).names.update(dict.fromkeys(hidden, True))
     return rights
 
 
-def closed_names(snapshot: Snapshot) -> dict[str, bool]:
+def default_image_access(snapshot: Snapshot) -> dict[str, bool]:
     """Maps prefixes of image names to whether a caller who owns nothing may use them (`ImageRights.names`).
 
-    The images that deployments have built (`built_names`) are not included."""
+    The images that deployments have built (`built_image_prefixes`) are not included."""
     registry = default_registry(snapshot)
     names = {normal_prefix(login.spec.name): False for login in snapshot.table(kinds.LOGIN)}
     names[f"{PUBLIC_REGISTRY}/library/"] = True
-    names |= dict.fromkeys(names_of_teams(snapshot), False)
-    names |= {name_in_rights(snapshot, name): False for name in _images_of_administrators(snapshot)}
+    names |= dict.fromkeys(image_prefixes_of_teams(snapshot), False)
+    names |= {repository_prefix(snapshot, name): False for name in _images_of_administrators(snapshot)}
     return names | dict.fromkeys(("localhost/", f"{repository_of(UNNAMED_IMAGE, registry)}/"), False)  # the nodes' own
 
 
-def names_of_teams(snapshot: Snapshot) -> list[str]:
+def image_prefixes_of_teams(snapshot: Snapshot) -> list[str]:
     """The prefixes of the image names that any team owns."""
     return [name for team in snapshot.teams for name in _own_name_prefixes(team.spec, default_registry(snapshot))]
 
 
-def allowed_names(allowed: Iterable[str]) -> list[str]:
+def allowed_image_prefixes(allowed: Iterable[str]) -> list[str]:
     """The prefixes of the image names that an administrator has allowed with `image=REPOSITORY`."""
     entries = (entry.partition("=") for entry in allowed)
     return [normal_prefix(value) for setting, _, value in entries if setting == Allowance.IMAGE]
 
 
-def name_in_rights(snapshot: Snapshot, reference: str) -> str:
+def repository_prefix(snapshot: Snapshot, reference: str) -> str:
     """The image's repository with a trailing slash, as a key of `ImageRights.names`."""
     return f"{repository_of(reference, default_registry(snapshot))}/"
 
 
-def built_names(snapshot: Snapshot) -> set[str]:
+def built_image_prefixes(snapshot: Snapshot) -> set[str]:
     """The repositories of the images that deployments have built.
 
     Both the stacks and the swarm's own images are read, because an image may outlast its stack."""
     published = (each.name for image in catalog.table(snapshot) for each in image.names if each.last_build.inputs)
     recorded = (normal_prefix(each) for stack in snapshot.table(kinds.STACK) for each in stack.built)
-    return {*recorded, *(name_in_rights(snapshot, name) for name in published)}
+    return {*recorded, *(repository_prefix(snapshot, name) for name in published)}
 
 
 def _built_repositories_of_others(
@@ -116,7 +120,7 @@ def _built_repositories_of_others(
 
     The second result is a part of the first: the repositories from which the teams already run a registry's image. The
     teams may still use those names, but not the digests that were built."""
-    run = {(name_in_rights(snapshot, name), in_swarm) for name, in_swarm in _images_used_by(snapshot, teams)}
+    run = {(repository_prefix(snapshot, name), in_swarm) for name, in_swarm in _images_used_by(snapshot, teams)}
     own = {normal_prefix(name) for stack in _stacks_of(snapshot, teams) for name in stack.built}
     closed = built - own - {name for name, in_swarm in run if in_swarm}
     return closed, {name for name, _ in run if name in closed and may_use_name(otherwise, name.removesuffix("/"))}
@@ -136,7 +140,7 @@ def _images_used_by(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> set[tuple[
     return found | {(image.name, image.in_swarm) for release in releases for image in release.images}
 
 
-def with_closed_digests(snapshot: Snapshot, rights: ImageRights, digests: Collection[str] | None) -> ImageRights:
+def add_closed_digests(snapshot: Snapshot, rights: ImageRights, digests: Collection[str] | None) -> ImageRights:
     """Adds to `rights.closed_digests` the swarm's own images that have no name which `rights` allow.
 
     Only `digests` are checked, or all images if that is None. Returns `rights`."""
@@ -149,7 +153,7 @@ def with_closed_digests(snapshot: Snapshot, rights: ImageRights, digests: Collec
     return rights
 
 
-def ids_of(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> str:
+def joined_team_ids(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> str:
     """The ids of the teams, joined into one text. Unlike names, ids never pass to a later team."""
     return "+".join(sorted(each.id for team in teams for each in snapshot.teams.named(team.name)))
 

@@ -39,13 +39,13 @@ def describe_with_advice(team: TeamSpec, obstacle: Obstacle) -> str:
     return f"{obstacle}{separator}{who_can(team.name, obstacle.flags)}"
 
 
-def raise_if_any(team: TeamSpec, obstacles: Iterable[Obstacle]) -> None:
+def raise_if_obstacles(team: TeamSpec, obstacles: Iterable[Obstacle]) -> None:
     """Raises PermissionDenied with the obstacles, if there are any."""
     if found := list(obstacles):
-        raise refusal(team, found)
+        raise error_for_obstacles(team, found)
 
 
-def refusal(team: TeamSpec, obstacles: Sequence[Obstacle]) -> PermissionDenied:
+def error_for_obstacles(team: TeamSpec, obstacles: Sequence[Obstacle]) -> PermissionDenied:
     """The error that lists the obstacles, and names each problem once."""
     distinct: dict[str, Obstacle] = {}
     for each in obstacles:

@@ -25,18 +25,18 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of, stack_by_prefix, stack_names
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams.images import (
-    allowed_names,
-    built_names,
-    closed_names,
-    name_in_rights,
-    names_of_teams,
-    with_closed_digests,
+    add_closed_digests,
+    allowed_image_prefixes,
+    built_image_prefixes,
+    default_image_access,
+    image_prefixes_of_teams,
+    repository_prefix,
 )
 
 
 def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
     """Which images a push to this source may run. Of all digests, the result covers only `digests`."""
-    closed = closed_names(snapshot) | dict.fromkeys(built_names(snapshot), False)
+    closed = default_image_access(snapshot) | dict.fromkeys(built_image_prefixes(snapshot), False)
     return _image_rights_of_push(snapshot, source, closed, _running_repositories(snapshot, source.name), digests)
 
 
@@ -48,7 +48,7 @@ def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
     running = _containers_with_images(snapshot, services_of(snapshot, source.name))
     images = filter(None, (catalog.by_digest(snapshot, each.image_digest) for each in running))
     bases = filter(None, (catalog.table(snapshot).get(base) for image in images for base in image.bases))
-    used = {name_in_rights(snapshot, name) for base in bases for name in catalog.all_names(snapshot, base)}
+    used = {repository_prefix(snapshot, name) for base in bases for name in catalog.all_names(snapshot, base)}
     return _image_rights_of_push(
         snapshot,
         source,
@@ -61,10 +61,10 @@ def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
 def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterable[str]) -> None:
     """Raises PermissionDenied if a build would replace an image that others own or run, and InvalidArgument."""
     others = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) != source.name)
-    shared = {name_in_rights(snapshot, each.image) for each in _containers_with_images(snapshot, others)}
+    shared = {repository_prefix(snapshot, each.image) for each in _containers_with_images(snapshot, others)}
     running = _containers_with_images(snapshot, services_of(snapshot, source.name))
     for reference in references:
-        name, short = name_in_rights(snapshot, reference), swarm_name(reference)
+        name, short = repository_prefix(snapshot, reference), swarm_name(reference)
         is_published = catalog.can_publish_names(snapshot) and bool(short)
         image = catalog.by_name(snapshot, reference) if is_published else None
         is_base = image is not None and not (image.index or any(each.last_build.inputs for each in image.names))
@@ -74,7 +74,7 @@ def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterab
         # Stacks may build the same image. But running `postgres` or a shared base is no right to replace it.
         rebuilt = (each.image for each in running if not is_base and (each.image_in_swarm or not is_published))
         rights = _image_rights_of_push(
-            snapshot, source, closed, (name_in_rights(snapshot, each) for each in rebuilt), digests=()
+            snapshot, source, closed, (repository_prefix(snapshot, each) for each in rebuilt), digests=()
         )
         if not may_use_name(rights, reference):
             raise PermissionDenied(
@@ -90,7 +90,7 @@ def _image_rights_of_push(
     used: Iterable[str],
     digests: Collection[str] | None,
 ) -> ImageRights:
-    allowed = tuple(allowed_names(source.allowed))
+    allowed = tuple(allowed_image_prefixes(source.allowed))
     names = {name: is_open or name.startswith(allowed) for name, is_open in closed.items()}
     own = [name for name, stack in _stack_by_repository(snapshot).items() if stack == source.name]
     own += map(normal_prefix, stack_named(snapshot, source.name).built)
@@ -98,7 +98,7 @@ def _image_rights_of_push(
     rights = ImageRights(
         team=source.name, source=source.name, default_registry=catalog.default_registry(snapshot), names=names
     )
-    return with_closed_digests(snapshot, rights, digests)
+    return add_closed_digests(snapshot, rights, digests)
 
 
 def _names_of_other_owners(snapshot: Snapshot, stack: str) -> dict[str, bool]:
@@ -106,7 +106,7 @@ def _names_of_other_owners(snapshot: Snapshot, stack: str) -> dict[str, bool]:
     built = (
         normal_prefix(name) for each in snapshot.table(kinds.STACK) if each.spec.name != stack for name in each.built
     )
-    return dict.fromkeys((*names_of_teams(snapshot), *named, *built), False)
+    return dict.fromkeys((*image_prefixes_of_teams(snapshot), *named, *built), False)
 
 
 def _stack_by_repository(snapshot: Snapshot) -> dict[str, str]:
@@ -114,12 +114,13 @@ def _stack_by_repository(snapshot: Snapshot) -> dict[str, str]:
     stacks = stack_names(snapshot)
     names = {each.path for each in catalog.published_names(snapshot)}
     owners = {name: stack_by_prefix(stacks, name, SEPARATORS) for name in names if not snapshot.teams.owner_of(name)}
-    return {name_in_rights(snapshot, name): stack for name, stack in owners.items() if stack}
+    return {repository_prefix(snapshot, name): stack for name, stack in owners.items() if stack}
 
 
 def _running_repositories(snapshot: Snapshot, stack: str) -> set[str]:
     return {
-        name_in_rights(snapshot, each.image) for each in _containers_with_images(snapshot, services_of(snapshot, stack))
+        repository_prefix(snapshot, each.image)
+        for each in _containers_with_images(snapshot, services_of(snapshot, stack))
     }
 
 

@@ -24,7 +24,7 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 from orchestrator.core.queries.stacks import stack_by_prefix, stack_names
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams import uses
-from orchestrator.core.teams.images import name_in_rights
+from orchestrator.core.teams.images import repository_prefix
 from orchestrator.core.teams.push_images import rights_to_run
 from orchestrator.core.teams.uses import Use
 
@@ -36,7 +36,7 @@ _UNEXPANDED_PLACEHOLDERS = {
 }  # these placeholders stay in the names of volumes
 
 
-def foreign_uses(snapshot: Snapshot, stack: str, specs: Specs) -> list[str]:
+def uses_needing_approval(snapshot: Snapshot, stack: str, specs: Specs) -> list[str]:
     """Describes each thing that a Git push uses and that needs approval, as in `the secret "bank_password"`.
 
     `specs` must be all specs of the push."""
@@ -102,7 +102,7 @@ class _StackRights:
         return not stored and (noun, name) in self._declared
 
     def _may_run_image(self, image: str, digest: str) -> bool:
-        if "@" not in image and self._images.names.get(name_in_rights(self._snapshot, image)):
+        if "@" not in image and self._images.names.get(repository_prefix(self._snapshot, image)):
             image = parse_image_reference(
                 image
             ).tagged  # a name such as `cafe` would be taken for the beginning of an id

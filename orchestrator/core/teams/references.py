@@ -31,7 +31,7 @@ from orchestrator.core.teams.settings import forbidden_settings
 
 
 @dataclass
-class References:
+class ReferenceChecker:
     """Finds the things that a spec names and its team does not own.
 
     A spec may name only things of its own team, even if the caller is in others too."""
@@ -174,7 +174,7 @@ class References:
         table, written = self.snapshot.table(kind), reference.id or reference.name
         found = [table[written]] if written in table else list(table.named(written))
         if reference.id and not found:
-            found = table.with_prefix(written)
+            found = table.with_id_prefix(written)
         if not found:
             yield from self.obstacles_in_name(kind.name, reference.name)
         elif not all(owns_name(self.team, each.spec.name) for each in found):

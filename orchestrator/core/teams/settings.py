@@ -21,7 +21,7 @@ from swarm.specs.teams.ownership import Allowance, allows, gives_root
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import TeamSpec
 
-from orchestrator.core.teams.obstacles import Obstacle, raise_if_any
+from orchestrator.core.teams.obstacles import Obstacle, raise_if_obstacles
 
 _FREE = {
     "ServiceSpec": """name labels task mode update rollback endpoint_mode ports schedule depends_on rebalance
@@ -175,7 +175,7 @@ def listed_fields(message_type: str) -> set[str]:
 
 def check_settings(team: TeamSpec, message: Message) -> None:
     """Raises PermissionDenied if `message` has settings that the team may not use."""
-    raise_if_any(team, forbidden_settings(team, message))
+    raise_if_obstacles(team, forbidden_settings(team, message))
 
 
 def forbidden_settings(team: TeamSpec, message: Message, path: str = "") -> Iterator[Obstacle]:

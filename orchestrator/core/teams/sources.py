@@ -33,22 +33,22 @@ IMAGES_PREFIX = "images:"  # of the user of image updates
 _MAX_USER_NAME = 64  # characters in a certificate
 
 
-def user_of(source: Source) -> str:
+def user_name_of_source(source: Source) -> str:
     """The user name of the source's deployments, as certificates, releases and the audit log show it."""
     return f"{USER_PREFIX}{source.spec.name}"[:_MAX_USER_NAME]
 
 
-def owner_id(snapshot: Snapshot, stack: str) -> str:
+def owning_team_id(snapshot: Snapshot, stack: str) -> str:
     team = snapshot.teams.owner_of(stack)
     return team.id if team else ""
 
 
-def team_of(snapshot: Snapshot, source: Source) -> TeamSpec | None:
+def team_of_source(snapshot: Snapshot, source: Source) -> TeamSpec | None:
     """The team with whose rights the source deploys, or None for an administrator's source.
 
     Raises FailedPrecondition if the stack has another owner now. Removing a team must not give its members more rights."""
     name = source.spec.name
-    if owner_id(snapshot, name) != source.team_id:
+    if owning_team_id(snapshot, name) != source.team_id:
         raise FailedPrecondition(
             f"the stack's team has changed; run `swarmctl source rm {name}`, and then follow its repository again"
         )
@@ -70,7 +70,7 @@ def source_deployed_by(snapshot: Snapshot, peer: Peer) -> Source:
 def with_source_rights(snapshot: Snapshot, peer: Peer) -> Peer:
     """Gives a peer that deploys a source the rights of that source. Raises Unauthenticated, FailedPrecondition."""
     source = source_deployed_by(snapshot, peer)
-    team = team_of(snapshot, source)
+    team = team_of_source(snapshot, source)
     rights = Rights(teams=[Membership(team=team.name, deploy=True)]) if team else Rights(admin=True)
     return replace(holding(peer, [rights]), followed_stack=source.spec.name)
 
@@ -104,7 +104,7 @@ def limit_build_request(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
     The limit is needed because no user watches these builds. Raises PermissionDenied."""
     source, request = source_deployed_by(snapshot, peer), BuildInput.FromString(data)
     check_pushed_settings(source, [request.options])
-    team = team_of(snapshot, source)
+    team = team_of_source(snapshot, source)
     if team is None:
         check_built_names(snapshot, source.spec, request.options.tags)
         check_build_network(snapshot, source.spec.name, request.options.network)
@@ -116,7 +116,7 @@ def limit_build_request(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
     return bytes(request.SerializeToString())
 
 
-def check_published(snapshot: Snapshot, peer: Peer, names: Iterable[str]) -> None:
+def check_published_image_names(snapshot: Snapshot, peer: Peer, names: Iterable[str]) -> None:
     """Checks the names under which a deployment from Git publishes an image, if no team owns its stack.
 
     The check of the build is not enough, because a multi-platform image gets its names only after its builds. Raises

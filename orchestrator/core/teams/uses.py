@@ -52,7 +52,7 @@ def task_uses(spec: types.ServiceSpec) -> Iterator[Use]:
     task = spec.task
     yield from network_uses(task)
     for container in containers_of(task):
-        for kind, reference in kinds.references(types.TaskSpec(container=container)):
+        for kind, reference in kinds.references_in_task_spec(types.TaskSpec(container=container)):
             yield Use(kind.name, reference.name, reference)
         yield from label_uses(container.labels)
         for mount in container.mounts:

@@ -11,7 +11,7 @@ directories are, and `Service.slot_data` stores only what no task can show.
     where data is
         locations                       the one answer for a slot, from all of the following
         contents, given_volumes         what the nodes report, and whose reports are trusted
-        homes, first_home               volumes with a primary node
+        primary_nodes                   volumes with a primary node; `first_primary_node` chooses it
         slots, slot_data                the node with the data of a slot
         directories, anonymous          data without a named volume; `setting_aside` and `discarding` end anonymous volumes
         users, usage                    the slots and tasks that use a volume

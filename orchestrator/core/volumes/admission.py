@@ -13,14 +13,14 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import candidates, conflict_on, contents_on_node
-from orchestrator.core.volumes.directories import directories_of
+from orchestrator.core.volumes.contents import conflict_on, contents_on_node, known_contents
+from orchestrator.core.volumes.directories import directories_pinning_task
 from orchestrator.core.volumes.replicas import why_volume_is_taken
 from orchestrator.core.volumes.slots import (
     has_single_slot,
     is_used_by_other_slot,
-    local_volumes,
-    volumes_of,
+    local_volume_names,
+    volume_locations_of_slot,
 )
 from orchestrator.core.volumes.waits import status_for_conflict, status_for_slot_data, status_for_split_data
 
@@ -29,14 +29,14 @@ def why_node_lacks_task_data(snapshot: Snapshot, task: Task, spec: TaskSpec, nod
     """The status of a task that would find missing, outdated or foreign data on this node. None if it may start."""
     if is_on_standby(snapshot.cluster) and (target := _target_on_file_server(snapshot, spec)):
         return Waiting(f"the original swarm may still use the file server mounted at {target}, and {ON_STANDBY}")
-    directories = list(directories_of(snapshot, task))
+    directories = list(directories_pinning_task(snapshot, task))
     if apart := next((each for each in directories if each.data.node_id != node.id), None):
         return status_for_slot_data(snapshot, apart.data, f"it cannot leave for {node_name(node)}")
     if taken := why_volume_is_taken(snapshot, task, node):
         return taken
-    known = {each.name: each.node_id for each in volumes_of(snapshot, task, spec)}
+    known = {each.name: each.node_id for each in volume_locations_of_slot(snapshot, task, spec)}
     service = snapshot.services.get(task.service_id)
-    for source in local_volumes(snapshot, spec, with_fresh=False):
+    for source in local_volume_names(snapshot, spec, with_fresh=False):
         name = in_slot(source, task.service_name, task.slot)
         if conflict := conflict_on(snapshot, name, node):
             return status_for_conflict(snapshot, name, conflict)
@@ -56,7 +56,7 @@ def _other_node_with_slot_files(
 
     `known_id` is the node where the slot last had them. `is_new` is true if the slot has not used the volume yet, and
     either is the service's only slot or has a host directory on `node`."""
-    found = candidates(snapshot, in_slot(source, task.service_name, task.slot))
+    found = known_contents(snapshot, in_slot(source, task.service_name, task.slot))
     own = contents_on_node(found, node.id, own=True)
     if own is not None and not own.is_empty and (is_new or own.is_standalone):
         return ""  # a user has restored it there, or the slot has no contents of its own yet

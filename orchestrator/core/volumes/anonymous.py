@@ -44,7 +44,7 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.pods import main_of, sidecars_of
+from orchestrator.core.queries.pods import main_service_of, sidecars_of
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import has_run, is_ended, is_live, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
@@ -67,7 +67,7 @@ class InheritedVolume(NamedTuple):
         return self.volume.name
 
 
-def volumes_with_data(task: Task) -> list[AnonymousVolume]:
+def anonymous_volumes_with_data(task: Task) -> list[AnonymousVolume]:
     """The anonymous volumes with data that the task's status names. It ignores names that belong to another slot."""
     return [each for each in task.status.anonymous_volumes if belongs_to(task, each.name)]
 
@@ -81,15 +81,15 @@ def task_holding_data(tasks: Sequence[Task]) -> Task | None:
 def has_used_volumes(task: Task) -> bool:
     """Whether the task may have written to its volumes. A task may write, and be stopped before it is healthy."""
     return has_run(task) or bool(
-        {each.name for each in volumes_with_data(task)} - {each.name for each in task.inherited}
+        {each.name for each in anonymous_volumes_with_data(task)} - {each.name for each in task.inherited}
     )
 
 
-def are_interchangeable(snapshot: Snapshot, service: Service) -> bool:
+def are_replicas_interchangeable(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's replicas have no identity of their own, so that new ones may start with empty anonymous volumes.
 
     For a sidecar, the replicas of its main service decide. A database inherits its volumes whatever the result is."""
-    return has_interchangeable_replicas((main_of(snapshot, service.id) or service).spec)
+    return has_interchangeable_replicas((main_service_of(snapshot, service.id) or service).spec)
 
 
 def is_database_task(service: Service, task: Task) -> bool:
@@ -102,13 +102,13 @@ def _is_always_inherited(service: Service, task: Task, volume: AnonymousVolume) 
     return volume.writes == AnonymousVolume.WRITES_UNSPECIFIED or is_database_task(service, task)
 
 
-def is_inherited(
+def is_volume_inherited(
     snapshot: Snapshot, service: Service, holder: Task, volume: AnonymousVolume, spec: ServiceSpec
 ) -> bool:
     """Whether a new task with this spec inherits this anonymous volume from the task `holder`."""
     if _is_always_inherited(service, holder, volume):
         return True
-    if holder.is_interchangeable or are_interchangeable(snapshot, service):
+    if holder.is_interchangeable or are_replicas_interchangeable(snapshot, service):
         return False
     return volume.writes != AnonymousVolume.WRITES_AT_START or not has_other_image(snapshot, holder, spec)
 
@@ -118,25 +118,25 @@ def has_other_image(snapshot: Snapshot, task: Task, spec: ServiceSpec) -> bool:
     return revision is not None and not is_same_image(revision.spec, spec)
 
 
-def may_leave_data(snapshot: Snapshot, task: Task) -> bool:
+def may_leave_anonymous_data(snapshot: Snapshot, task: Task) -> bool:
     """Whether a task has, or may still write, an anonymous volume that its slot's next task gets."""
     if not task.status.anonymous_volumes or (service := snapshot.services.get(task.service_id)) is None:
         return False
     is_database = is_database_task(service, task)
     if task.is_interchangeable and not is_database:
-        return any(_is_always_inherited(service, task, each) for each in volumes_with_data(task))
+        return any(_is_always_inherited(service, task, each) for each in anonymous_volumes_with_data(task))
     return any(
         each.name or (not each.has_image_files and holds_data(image_volume(each.target), is_database=is_database))
         for each in task.status.anonymous_volumes
     )
 
 
-def mark_interchangeable(snapshot: Snapshot, service: Service, wanted: Sequence[Task]) -> list[Update]:
+def mark_interchangeable_tasks(snapshot: Snapshot, service: Service, wanted: Sequence[Task]) -> list[Update]:
     """Updates `Task.is_interchangeable` of the `wanted` tasks after the service was scaled.
 
     The tasks that scaling down is about to stop stay interchangeable, so their slots keep no anonymous volumes."""
-    is_interchangeable = are_interchangeable(snapshot, service)
-    main = main_of(snapshot, service.id) or service
+    is_interchangeable = are_replicas_interchangeable(snapshot, service)
+    main = main_service_of(snapshot, service.id) or service
     if main.spec.mode.HasField("replicated") and most_replicas(main.spec) <= 1:
         wanted = [task for task in snapshot.tasks.of_service(service.id) if is_wanted(task)]
         if len({task.slot for task in wanted if not task.canary}) > most_replicas(main.spec):
@@ -171,12 +171,12 @@ def _volumes_inherited_by_slot(snapshot: Snapshot, service: Service, key: SlotKe
     ]
 
 
-def inherited_by_task(snapshot: Snapshot, task: Task) -> list[InheritedVolume]:
+def anonymous_volumes_inherited_by(snapshot: Snapshot, task: Task) -> list[InheritedVolume]:
     service = snapshot.services.get(task.service_id)
     return [] if service is None else _volumes_inherited_by_slot(snapshot, service, slot_key(task))
 
 
-def required_by_service(snapshot: Snapshot, service: Service) -> Iterator[InheritedVolume]:
+def anonymous_volumes_pinning_service(snapshot: Snapshot, service: Service) -> Iterator[InheritedVolume]:
     """The anonymous volumes that keep the service's slots on their nodes.
 
     The result has only volumes that a node reports, and none of the service's sidecars."""
@@ -184,11 +184,11 @@ def required_by_service(snapshot: Snapshot, service: Service) -> Iterator[Inheri
         yield from (
             each
             for each in _inherited_volumes_without_sidecars(snapshot, service, key)
-            if each.binds and snapshot.nodes.with_contents(each.name)
+            if each.binds and snapshot.nodes.with_volume_or_copy(each.name)
         )
 
 
-def required_by_slot(snapshot: Snapshot, service: Service, key: SlotKey) -> list[InheritedVolume]:
+def anonymous_volumes_pinning_slot(snapshot: Snapshot, service: Service, key: SlotKey) -> list[InheritedVolume]:
     """The anonymous volumes that keep the slot on their node, including those of its sidecars."""
     return [each for each in _volumes_inherited_by_slot(snapshot, service, key) if each.binds]
 
@@ -204,8 +204,8 @@ def _inherited_volumes_without_sidecars(
     upcoming = tasks[-1] if tasks and tasks[-1] is not holder and is_live(tasks[-1]) else None
     revision = snapshot.revisions.get(upcoming.revision_id) if upcoming is not None else None
     replaced = _paths_with_other_mounts(snapshot, service, holder or upcoming or Task())
-    for volume in volumes_with_data(holder or Task()):
-        if holder is not None and is_inherited(snapshot, service, holder, volume, (revision or service).spec):
+    for volume in anonymous_volumes_with_data(holder or Task()):
+        if holder is not None and is_volume_inherited(snapshot, service, holder, volume, (revision or service).spec):
             moved = snapshot.volumes.by_name(volume.name) or Volume()
             binds = not volume.is_unused and volume.target not in replaced
             taken.add(volume.target)
@@ -260,7 +260,7 @@ def _volumes_restored_by_rollback(
     return list(newest.values())
 
 
-def names_not_inherited(snapshot: Snapshot, service: Service) -> Iterator[str]:
+def volume_names_not_inherited(snapshot: Snapshot, service: Service) -> Iterator[str]:
     """The names of the anonymous volumes that the service's next tasks are not meant to inherit.
 
     The tasks that use these volumes may still run. A volume that a task missed only because its node was down is not
@@ -268,7 +268,7 @@ def names_not_inherited(snapshot: Snapshot, service: Service) -> Iterator[str]:
     for key, tasks in snapshot.tasks.slots(service.id):
         named: dict[str, bool] = {}
         for task in tasks:
-            for each in volumes_with_data(task):
+            for each in anonymous_volumes_with_data(task):
                 named[each.name] = named.get(each.name, False) or _is_always_inherited(service, task, each)
         if not all(named.values()):
             passing = {
@@ -292,14 +292,21 @@ def unneeded_volume_names(snapshot: Snapshot, node: Node, names: Iterable[str]) 
     }
     if found:  # a rollback may wait for some
         recreated = (service for service in snapshot.services if service.predecessor_id and not service.removing)
-        found.difference_update(each.name for service in recreated for each in required_by_service(snapshot, service))
+        found.difference_update(
+            each.name for service in recreated for each in anonymous_volumes_pinning_service(snapshot, service)
+        )
     return found
 
 
-def names_set_aside_on_stop(snapshot: Snapshot, node: Node) -> set[str]:
+def volume_names_unused_after_stop(snapshot: Snapshot, node: Node) -> set[str]:
     """The names of the anonymous volumes that no task will inherit when the node's tasks stop."""
     owners = {task.service_id for task in snapshot.tasks.on_node(node.id) if task.status.anonymous_volumes}
-    return {name for each in map(snapshot.services.get, owners) if each for name in names_not_inherited(snapshot, each)}
+    return {
+        name
+        for each in map(snapshot.services.get, owners)
+        if each
+        for name in volume_names_not_inherited(snapshot, each)
+    }
 
 
 def _is_mounted_by_name(snapshot: Snapshot, name: str) -> bool:
@@ -316,7 +323,7 @@ def has_anonymous_data(snapshot: Snapshot, service: Service) -> bool:
     return any(map(snapshot.nodes.with_anonymous_volumes, owners))
 
 
-def written_path(snapshot: Snapshot, service: Service) -> str:
+def path_with_inherited_data(snapshot: Snapshot, service: Service) -> str:
     """The container path of an anonymous volume with data that the next task of the service or a sidecar inherits.
 
     Empty if there is none. Earlier tasks are examined too, because a program may write only when it stops."""
@@ -333,24 +340,28 @@ def written_path(snapshot: Snapshot, service: Service) -> str:
                 written = {
                     each.target
                     for task in tasks
-                    for each in volumes_with_data(task)
+                    for each in anonymous_volumes_with_data(task)
                     if not task.passed_over and _is_always_inherited(one, task, each)
                 }
-                for each in volumes_with_data(holder):
+                for each in anonymous_volumes_with_data(holder):
                     is_replaced = gets_image and each.writes == AnonymousVolume.WRITES_AT_START
-                    if not is_replaced and is_inherited(snapshot, one, holder, each, one.spec):
+                    if not is_replaced and is_volume_inherited(snapshot, one, holder, each, one.spec):
                         written.add(each.target)
                 if found := paths & written:
                     return min(found)
     return ""
 
 
-def awaited_volumes(snapshot: Snapshot, task: Task, now: float) -> list[InheritedVolume]:
+def awaited_anonymous_volumes(snapshot: Snapshot, task: Task, now: float) -> list[InheritedVolume]:
     """The anonymous volumes without which the task must not start."""
-    return [each for each in inherited_by_task(snapshot, task) if each.binds and now < awaited_until(snapshot, each)]
+    return [
+        each
+        for each in anonymous_volumes_inherited_by(snapshot, task)
+        if each.binds and now < volume_awaited_until(snapshot, each)
+    ]
 
 
-def awaited_until(snapshot: Snapshot, each: InheritedVolume) -> float:
+def volume_awaited_until(snapshot: Snapshot, each: InheritedVolume) -> float:
     """The wall-clock time from which a slot may start without this anonymous volume. Infinite if it must keep waiting."""
     node = snapshot.nodes.get(each.node_id)
     if node is None:
@@ -373,7 +384,9 @@ def _was_volume_removed(node: Node, name: str) -> bool:
     )
 
 
-def misses_data(snapshot: Snapshot, task: Task, now: float) -> bool:
+def was_placed_without_its_data(snapshot: Snapshot, task: Task, now: float) -> bool:
     """Whether the task was placed without an anonymous volume of its slot, because the managers learned of it later."""
     names = {each.name for each in task.inherited}
-    return any(each.holder.id != task.id and each.name not in names for each in awaited_volumes(snapshot, task, now))
+    return any(
+        each.holder.id != task.id and each.name not in names for each in awaited_anonymous_volumes(snapshot, task, now)
+    )

@@ -35,12 +35,12 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.replicas import (
-    exclusive_places,
     must_replicas_share_node,
-    nodes_in_use,
+    nodes_of_database_replicas,
     nodes_with_files,
+    nodes_with_live_tasks,
 )
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.slots import local_volume_names
 
 
 class ServicePlacement(NamedTuple):
@@ -320,7 +320,7 @@ class _MountIndex:
         return _SharingGroup(linked, names)
 
 
-def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
+def companions_by_revision(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
     """For the id of each revision, the services whose node its tasks should share because of their volumes."""
     wanted = [(revision, _shareable_volume_names(snapshot, revision.spec)) for revision in revisions]
     sharing = _MountIndex(snapshot, {revision.spec.labels.get(STACK_LABEL, "") for revision, names in wanted if names})
@@ -330,12 +330,12 @@ def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapp
     }
 
 
-def linked_services(snapshot: Snapshot, service: Service) -> list[Service]:
+def services_sharing_volumes(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services that must share a node because they share volumes, including `service`. Empty if it is alone."""
-    return next(linked_groups(snapshot, [service]), [])
+    return next(groups_sharing_volumes(snapshot, [service]), [])
 
 
-def linked_groups(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[list[Service]]:
+def groups_sharing_volumes(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[list[Service]]:
     """Yields each group of services that share volumes with one of `services`, once. A group has at least two."""
     sharing = _MountIndex(snapshot)
     for group in dict.fromkeys(sharing.group_linked_to(snapshot.services.get(each.id) or each) for each in services):
@@ -367,7 +367,7 @@ def _find_companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Mo
         if stack and is_copied
         else (ServicePlacement(), frozenset[Constraint]())
     )
-    taken = frozenset(node_id for _, node_id in exclusive_places(snapshot, own))
+    taken = frozenset(node_id for _, node_id in nodes_of_database_replicas(snapshot, own))
     return Companions(direct, together, linked.constraints() if together.ids else frozenset(), *copied, taken)
 
 
@@ -379,12 +379,12 @@ def _locate_replicas(snapshot: Snapshot, service: Service, alone: _SharingGroup)
         return ServicePlacement()
     found = alone.find_placement()
     holders = nodes_with_files(snapshot, service, alone.volumes)
-    if len(holders | nodes_in_use(snapshot, service.id, found.revisions)) > 1:
+    if len(holders | nodes_with_live_tasks(snapshot, service.id, found.revisions)) > 1:
         return ServicePlacement()
     return found._replace(last_node=min(holders, default=""))
 
 
 def _shareable_volume_names(snapshot: Snapshot, spec: ServiceSpec, *, with_fresh: bool = True) -> set[str]:
     """The names of the service's local volumes, except those that differ from task to task."""
-    names = (in_service(each, spec.name) for each in local_volumes(snapshot, spec.task, with_fresh=with_fresh))
+    names = (in_service(each, spec.name) for each in local_volume_names(snapshot, spec.task, with_fresh=with_fresh))
     return {name for name in names if "{{" not in name}

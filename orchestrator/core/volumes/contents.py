@@ -9,7 +9,7 @@ the newer contents: a node only reports them, and the operator may have restored
 alone only keeps new tasks from starting, because another swarm may have written it.
 
 Any node can report anything. So if a node to which the managers assigned the volume has data, they ignore the reports
-of unassigned nodes (`ignored_nodes`). Otherwise they trust all reports: a standalone container may have filled the
+of unassigned nodes (`untrusted_node_ids`). Otherwise they trust all reports: a standalone container may have filled the
 volume, and a task must not start empty then.
 """
 
@@ -33,7 +33,7 @@ from orchestrator.core.volumes.writers import volume_names
 
 
 @dataclass(frozen=True)
-class Candidate:
+class VolumeContents:
     """One version of a volume's files: a node's own volume, a copy, or the latest backup, which has no node."""
 
     contents: Contents
@@ -77,28 +77,30 @@ class Candidate:
         return f"the volume on {node_name(self.node)}{since}"
 
 
-def candidates(snapshot: Snapshot, name: str, *, also: str = "") -> list[Candidate]:
+def known_contents(snapshot: Snapshot, name: str, *, also: str = "") -> list[VolumeContents]:
     """All known versions of a volume's files: the nodes' volumes and copies, sorted by node, and then the latest backup.
 
-    The reports of `ignored_nodes` are left out. `also` is the id of a node to include anyway, because the caller asks
+    The reports of `untrusted_node_ids` are left out. `also` is the id of a node to include anyway, because the caller asks
     about that node."""
-    return list(_contents_except_on_nodes(snapshot, name, without=ignored_nodes(snapshot, name) - {also}))
+    return list(_contents_except_on_nodes(snapshot, name, without=untrusted_node_ids(snapshot, name) - {also}))
 
 
-def _contents_except_on_nodes(snapshot: Snapshot, name: str, *, without: set[str]) -> Iterator[Candidate]:
-    for node in sorted(snapshot.nodes.with_contents(name), key=lambda node: node.id):
+def _contents_except_on_nodes(snapshot: Snapshot, name: str, *, without: set[str]) -> Iterator[VolumeContents]:
+    for node in sorted(snapshot.nodes.with_volume_or_copy(name), key=lambda node: node.id):
         if node.id not in without:
             yield from cached_contents_reported_by(snapshot, node, name)
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is not None and volume.spec.backups.target and volume.backup.HasField("contents_at"):
         backup = volume.backup
         if backup.stored_in in ("", volume.spec.backups.target):
-            yield Candidate(backup.newest if backup.HasField("newest") else Contents(contents_at=backup.contents_at))
+            yield VolumeContents(
+                backup.newest if backup.HasField("newest") else Contents(contents_at=backup.contents_at)
+            )
 
 
 def nodes_reporting_volume(snapshot: Snapshot, name: str) -> list[Node]:
-    """The nodes that report a volume of this name, except for `ignored_nodes`."""
-    ignored = ignored_nodes(snapshot, name)
+    """The nodes that report a volume of this name, except for `untrusted_node_ids`."""
+    ignored = untrusted_node_ids(snapshot, name)
     return [node for node in snapshot.nodes.with_volume(name) if node.id not in ignored]
 
 
@@ -109,7 +111,7 @@ def nodes_never_given_volume(snapshot: Snapshot, name: str) -> set[str]:
     return ids if volume is None else ids - copy_holders(volume)  # their records follow with their next reports
 
 
-def ignored_nodes(snapshot: Snapshot, name: str) -> set[str]:
+def untrusted_node_ids(snapshot: Snapshot, name: str) -> set[str]:
     """The ids of the nodes whose reports of the volume the managers do not trust.
 
     These are the nodes to which the managers never assigned the volume. The result is empty unless an assigned node has
@@ -144,7 +146,7 @@ _REPORTS: WeakKeyDictionary[NodeTable, dict[str, dict[str, _VolumeReports]]] = (
 )  # by node id and name
 
 
-def contents_reported_by(node: Node, name: str) -> Iterator[Candidate]:
+def contents_reported_by(node: Node, name: str) -> Iterator[VolumeContents]:
     """The node's own volume of this name, and its copy. A truncated report may lack their versions."""
     description = node.description
     reports = _VolumeReports(
@@ -155,7 +157,7 @@ def contents_reported_by(node: Node, name: str) -> Iterator[Candidate]:
     return _contents_in_reports(reports, node, name)
 
 
-def cached_contents_reported_by(snapshot: Snapshot, node: Node, name: str) -> Iterator[Candidate]:
+def cached_contents_reported_by(snapshot: Snapshot, node: Node, name: str) -> Iterator[VolumeContents]:
     """Like `contents_reported_by`, but it indexes the node's reports once. A drain asks about all volumes of a node."""
     if snapshot.nodes.get(node.id) is not node:
         return contents_reported_by(node, name)
@@ -172,7 +174,7 @@ def cached_contents_reported_by(snapshot: Snapshot, node: Node, name: str) -> It
     return _contents_in_reports(known[node.id].get(name) or _VolumeReports(), node, name)
 
 
-def _contents_in_reports(reports: _VolumeReports, node: Node, name: str) -> Iterator[Candidate]:
+def _contents_in_reports(reports: _VolumeReports, node: Node, name: str) -> Iterator[VolumeContents]:
     used = next(iter(reports.used), None)
     by_kind = {} if used is None else {False: Contents(name=name)}  # by whether it is a copy
     for held in reports.held:
@@ -181,15 +183,15 @@ def _contents_in_reports(reports: _VolumeReports, node: Node, name: str) -> Iter
             name=name, volume_id=held.volume_id, generation=held.generation, contents_at=at
         )
     by_kind |= {each.HasField("contents_at"): each for each in reports.contents}
-    return (Candidate(each, node, None if is_copy else used) for is_copy, each in sorted(by_kind.items()))
+    return (VolumeContents(each, node, None if is_copy else used) for is_copy, each in sorted(by_kind.items()))
 
 
-def contents_on_node(found: Sequence[Candidate], node_id: str, *, own: bool) -> Candidate | None:
+def contents_on_node(found: Sequence[VolumeContents], node_id: str, *, own: bool) -> VolumeContents | None:
     """The node's own volume among `found` if `own` is true, and otherwise its copy. None if it has none."""
     return next((each for each in found if each.node_id == node_id and each.is_own == own), None)
 
 
-def conflicting_contents(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
+def conflicting_contents(ours: Contents, found: Sequence[VolumeContents]) -> list[VolumeContents]:
     """The volumes, copies and backups in `found` that are newer than `ours`, or have diverged from it."""
     return [
         each
@@ -198,18 +200,18 @@ def conflicting_contents(ours: Contents, found: Sequence[Candidate]) -> list[Can
     ]
 
 
-def is_current(candidate: Candidate, found: Sequence[Candidate]) -> bool:
+def is_up_to_date(candidate: VolumeContents, found: Sequence[VolumeContents]) -> bool:
     """Whether these files are up to date: none in `found` are newer or have diverged, and no other node has taken over."""
     return not conflicting_contents(candidate.contents, found) and not versions.is_left_behind(candidate.contents)
 
 
-def sort_newest_first(found: Sequence[Candidate]) -> list[Candidate]:
+def sort_newest_first(found: Sequence[VolumeContents]) -> list[VolumeContents]:
     """Sorts versions of a volume's files, the newest first.
 
     The version that contains or supersedes the most others comes first. Ties go to the longer history, then the later
     date."""
 
-    def newness(one: Candidate) -> tuple[int, int, float]:
+    def newness(one: VolumeContents) -> tuple[int, int, float]:
         relations = [versions.compare(one.contents, other.contents) for other in found if other is not one]
         at = one.contents.contents_at if one.used is None else one.used.used_at
         position = max((branch.position for branch in one.contents.version.branches), default=0)
@@ -218,7 +220,7 @@ def sort_newest_first(found: Sequence[Candidate]) -> list[Candidate]:
     return sorted(found, key=newness, reverse=True)
 
 
-def terms_of(found: Sequence[Candidate]) -> list[Term]:
+def terms_of(found: Sequence[VolumeContents]) -> list[Term]:
     """The terms of these versions of a volume's files, and of the versions that replaced them.
 
     A `Term` identifies one decision about which files are the volume. Choosing one version supersedes all these terms."""
@@ -234,8 +236,8 @@ class ContentsConflict:
 
     node_name: str
     ours: Contents
-    chosen: Candidate | None  # None: the node would start with an empty volume
-    rivals: Sequence[Candidate]
+    chosen: VolumeContents | None  # None: the node would start with an empty volume
+    rivals: Sequence[VolumeContents]
 
     @property
     def may_be_late_report(self) -> bool:
@@ -248,7 +250,7 @@ class ContentsConflict:
         on_nodes = (each for each in self.rivals if each.node is not None)
         return versions.is_left_behind(self.ours) or not all(map(self._may_be_copy_of_ours, on_nodes))
 
-    def _may_be_copy_of_ours(self, other: Candidate) -> bool:
+    def _may_be_copy_of_ours(self, other: VolumeContents) -> bool:
         branches = {each.id for each in other.contents.version.branches}
         is_same_term = other.contents.version.term == self.ours.version.term
         ours = self.ours.version.branches
@@ -270,7 +272,7 @@ def may_conflict(snapshot: Snapshot, name: str, also: str = "") -> bool:
 
     This is a quick check for volumes that thousands of nodes have."""
     volume, related = snapshot.table(kinds.VOLUME).by_name(name), snapshot.nodes.with_volume_history(name)
-    ignored = ignored_nodes(snapshot, name) - {also} if related else set()
+    ignored = untrusted_node_ids(snapshot, name) - {also} if related else set()
     return any(node.id not in ignored for node in related) or (volume is not None and volume.backup.HasField("newest"))
 
 
@@ -278,7 +280,7 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict |
     """Why tasks must not use the volume on this node. None if they may."""
     if not may_conflict(snapshot, name, node.id):
         return None
-    found, volume = candidates(snapshot, name, also=node.id), snapshot.volumes.on_node(name, node.id)
+    found, volume = known_contents(snapshot, name, also=node.id), snapshot.volumes.on_node(name, node.id)
     is_primary = volume is not None and volume.home.node_id == node.id
     chosen = (
         _contents_used_by_primary(volume, found)
@@ -298,7 +300,7 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict |
     return ContentsConflict(node_name(node), ours, chosen, better) if better or versions.is_left_behind(ours) else None
 
 
-def _contents_used_by_primary(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
+def _contents_used_by_primary(volume: Volume, found: Sequence[VolumeContents]) -> VolumeContents | None:
     """The volume or copy that the primary node uses, or is about to use. None if it starts with an empty volume."""
     own, copy = (contents_on_node(found, volume.home.node_id, own=is_own) for is_own in (True, False))
     with suppress(FailedPrecondition):  # the agent says that its copy is gone
@@ -313,7 +315,7 @@ def _contents_used_by_primary(volume: Volume, found: Sequence[Candidate]) -> Can
     return None
 
 
-def awaited_node(snapshot: Snapshot) -> Node | None:
+def node_yet_to_report_volumes(snapshot: Snapshot) -> Node | None:
     """A ready node that has not reported its volumes since the swarm was recovered or restored, or None."""
     epoch = snapshot.cluster.restored_epoch if snapshot.cluster is not None else 0
     ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_READY)] if epoch else []

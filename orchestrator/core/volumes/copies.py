@@ -15,10 +15,15 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.names import DISK_FULL
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Service, Volume
 
-from orchestrator.core.queries.node_filters import Demand, Refusals, full_demand
+from orchestrator.core.queries.node_filters import NodeRequirements, Refusals, all_node_requirements
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import zone_of
-from orchestrator.core.volumes.homes import copies_of, possible_users, users_of, volume_sets
+from orchestrator.core.volumes.primary_nodes import (
+    copies_of,
+    services_that_may_use,
+    services_using_volume,
+    volumes_needed_together,
+)
 
 DOWN_GRACE_PERIOD = 600.0  # seconds that a node with a copy may be down before another node gets one
 
@@ -28,22 +33,22 @@ class ChosenCopyNodes(NamedTuple):
     wake_at: float | None = None  # when to choose again even if nothing changes
 
 
-class Demands:
+class RequirementsCache:
     """Caches what the tasks of each volume require of a node. Keep it for one round of the control loop.
 
     Each volume asks about all the others that fail over with it, and there may be a thousand. So each is read once, and
     later questions use only its id."""
 
     def __init__(self) -> None:
-        self._of_service: dict[str, Demand] = {}  # by id
-        self._together: dict[str, list[set[str]]] = {}  # the `volume_sets` by the id of the service
+        self._of_service: dict[str, NodeRequirements] = {}  # by id
+        self._together: dict[str, list[set[str]]] = {}  # the `volumes_needed_together` by the id of the service
         self._unfit: dict[str, frozenset[str]] = {}  # by the volume's id
         self._sort_keys: dict[str, tuple[int, bool, str]] = {}  # likewise
 
-    def of_services_using(self, snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
+    def of_services_using(self, snapshot: Snapshot, volume: Volume) -> Sequence[NodeRequirements]:
         """What each service that uses the volume requires of a node, such as its constraints and platform."""
-        users, known = list(users_of(snapshot, volume)), self._of_service
-        known |= {each.id: demand_on(snapshot, each) for each in users if each.id not in known}
+        users, known = list(services_using_volume(snapshot, volume)), self._of_service
+        known |= {each.id: demand_on_copy_node(snapshot, each) for each in users if each.id not in known}
         return [known[each.id] for each in users]
 
     def nodes_unable_to_run_set(self, snapshot: Snapshot, volume: Volume) -> set[str]:
@@ -51,7 +56,7 @@ class Demands:
         others = _other_ids_in_copy_set(snapshot, volume)
         for id_ in others.difference(self._unfit):
             demands = self.of_services_using(snapshot, snapshot.volumes[id_])
-            self._unfit[id_] = frozenset(node.id for node in snapshot.nodes if not can_run(node, demands))
+            self._unfit[id_] = frozenset(node.id for node in snapshot.nodes if not can_run_tasks(node, demands))
         return set().union(*set(map(self._unfit.__getitem__, others)))
 
     def copy_nodes_of_leading_volume(self, snapshot: Snapshot, volume: Volume) -> set[str]:
@@ -69,39 +74,43 @@ class Demands:
     def ids_of_volumes_mounted_with(self, snapshot: Snapshot, volume: Volume) -> set[str]:
         """The ids of the other volumes that tasks need together with this one."""
         found: set[str] = set()
-        for service in possible_users(snapshot, volume.spec.name):
+        for service in services_that_may_use(snapshot, volume.spec.name):
             if service.id not in self._together:
-                self._together[service.id] = [{one.id for one in each} for each in volume_sets(snapshot, service)]
+                self._together[service.id] = [
+                    {one.id for one in each} for each in volumes_needed_together(snapshot, service)
+                ]
             found.update(*(ids for ids in self._together[service.id] if volume.id in ids))
         return found - {volume.id}
 
 
 def _other_ids_in_copy_set(snapshot: Snapshot, volume: Volume) -> set[str]:
-    return set(snapshot.volumes.ids_in_set(volume.copy_set)) - {volume.id}
+    return set(snapshot.volumes.ids_in_copy_set(volume.copy_set)) - {volume.id}
 
 
 def _leading_volume_sort_key(volume: Volume) -> tuple[int, bool, str]:
     return -volume.spec.copies.count, not volume.copies, volume.id
 
 
-def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands | None = None) -> ChosenCopyNodes:
+def choose_copy_nodes(
+    snapshot: Snapshot, volume: Volume, now: float, known: RequirementsCache | None = None
+) -> ChosenCopyNodes:
     """The nodes that should hold copies of the volume. `now` is the wall-clock time."""
     wanted, primary = volume.spec.copies.count, volume.home.node_id
     present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
     copies = copies_of(snapshot, volume)
     complete = {copy.node.id for copy in copies if copy.held.generation == volume.home.generation}
-    choice = _CopyNodeChooser(snapshot, volume, present, known or Demands())
+    choice = _CopyNodeChooser(snapshot, volume, present, known or RequirementsCache())
     chosen = choice.add_missing_nodes(choice.nodes_to_keep(complete, now))
     if len(complete.intersection(chosen)) < wanted:  # the old copies stay until the new ones are complete
         chosen += [copy.node.id for copy in copies if copy.node.id in present and copy.node.id not in chosen]
-    returns = (awaited_until(snapshot.nodes[node_id]) for node_id in present)
+    returns = (copy_node_awaited_until(snapshot.nodes[node_id]) for node_id in present)
     return ChosenCopyNodes(sorted(chosen), min((at for at in returns if now < at < float("inf")), default=None))
 
 
 class _CopyNodeChooser:
     """Chooses the nodes for the copies of one volume. `present` has the ids of the nodes that were chosen last time."""
 
-    def __init__(self, snapshot: Snapshot, volume: Volume, present: Sequence[str], known: Demands) -> None:
+    def __init__(self, snapshot: Snapshot, volume: Volume, present: Sequence[str], known: RequirementsCache) -> None:
         self._snapshot, self._volume, self._present, self._known = snapshot, volume, present, known
         self._wanted = volume.spec.copies.count
         self._demands = known.of_services_using(snapshot, volume) if self._wanted else ()
@@ -110,7 +119,11 @@ class _CopyNodeChooser:
     def nodes_to_keep(self, complete: Collection[str], now: float) -> list[str]:
         """The ids of the nodes that keep their copies. If there are too many, `complete` copies are preferred."""
         nodes = (self._snapshot.nodes[node_id] for node_id in self._present)
-        good = [node for node in nodes if node.spec.availability != AVAILABILITY_DRAIN and awaited_until(node) > now]
+        good = [
+            node
+            for node in nodes
+            if node.spec.availability != AVAILABILITY_DRAIN and copy_node_awaited_until(node) > now
+        ]
         good.sort(
             key=lambda node: (
                 self._is_unable_to_run_tasks(node),
@@ -136,11 +149,11 @@ class _CopyNodeChooser:
         return chosen
 
     def _drawbacks_of_node(self, taken_zones: Collection[str], node: Node) -> tuple[bool, ...]:
-        return not can_run(node, self._demands), node.id not in self._followed, zone_of(node) in taken_zones
+        return not can_run_tasks(node, self._demands), node.id not in self._followed, zone_of(node) in taken_zones
 
     def _is_unable_to_run_tasks(self, node: Node) -> bool:
         """Whether the node is up, but cannot run the volume's tasks."""
-        return awaited_until(node) == float("inf") and not can_run(node, self._demands)
+        return copy_node_awaited_until(node) == float("inf") and not can_run_tasks(node, self._demands)
 
     def _has_better_alternative(self, node: Node) -> bool:
         """Whether another node should get this node's copy.
@@ -148,10 +161,10 @@ class _CopyNodeChooser:
         It should if only the other node can run the volume's tasks, or only it has the volumes that fail over with this
         one."""
         if self._is_unable_to_run_tasks(node):
-            return any(can_run(other, self._demands) for other in self._ranked_new_nodes())
+            return any(can_run_tasks(other, self._demands) for other in self._ranked_new_nodes())
         if self._followed and node.id not in self._followed:
             return any(
-                other.id in self._followed and can_run(other, self._demands) for other in self._ranked_new_nodes()
+                other.id in self._followed and can_run_tasks(other, self._demands) for other in self._ranked_new_nodes()
             )
         return False
 
@@ -160,26 +173,26 @@ class _CopyNodeChooser:
 
 
 def rank_copy_nodes(
-    snapshot: Snapshot, volume: Volume, without: Collection[str], known: Demands | None = None
+    snapshot: Snapshot, volume: Volume, without: Collection[str], known: RequirementsCache | None = None
 ) -> list[Node]:
     """The nodes that can receive the volume, best first.
 
     The best nodes can run its tasks and those of its copy set, hold copies of the tasks' other volumes, and have the
     fewest copies."""
-    known = known or Demands()
+    known = known or RequirementsCache()
     demands, unfit_for_set = known.of_services_using(snapshot, volume), known.nodes_unable_to_run_set(snapshot, volume)
     together, copies_on = known.ids_of_volumes_mounted_with(snapshot, volume), snapshot.volumes.ids_with_copy_on
-    nodes = [node for node in snapshot.nodes if node.id not in without and can_receive(node)]
+    nodes = [node for node in snapshot.nodes if node.id not in without and can_receive_volume(node)]
     nodes.sort(key=lambda node: (together.isdisjoint(copies_on(node.id)), len(copies_on(node.id)), node.id))
-    return sorted(nodes, key=lambda node: (not can_run(node, demands), node.id in unfit_for_set))
+    return sorted(nodes, key=lambda node: (not can_run_tasks(node, demands), node.id in unfit_for_set))
 
 
 def sibling_volumes(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes of the services that use this one. A task needs them all on one node."""
-    return [snapshot.volumes[id_] for id_ in sorted(Demands().ids_of_volumes_mounted_with(snapshot, volume))]
+    return [snapshot.volumes[id_] for id_ in sorted(RequirementsCache().ids_of_volumes_mounted_with(snapshot, volume))]
 
 
-def can_receive(node: Node | None) -> bool:
+def can_receive_volume(node: Node | None) -> bool:
     """Whether the node can receive a copy or a moved volume: it is ready and not drained, and its disk is not full."""
     return (
         node is not None
@@ -189,22 +202,22 @@ def can_receive(node: Node | None) -> bool:
     )
 
 
-def demands_on(snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
-    return Demands().of_services_using(snapshot, volume)
+def demands_of_volume_users(snapshot: Snapshot, volume: Volume) -> Sequence[NodeRequirements]:
+    return RequirementsCache().of_services_using(snapshot, volume)
 
 
-def demand_on(snapshot: Snapshot, service: Service) -> Demand:
+def demand_on_copy_node(snapshot: Snapshot, service: Service) -> NodeRequirements:
     """What the service's tasks need from a node that holds a copy.
 
     Keys and plugins are left out: a node lacks those for a moment after it starts, which must not move its copies."""
-    return replace(full_demand(snapshot, service.id, service.spec.task), key=None, plugins=())
+    return replace(all_node_requirements(snapshot, service.id, service.spec.task), key=None, plugins=())
 
 
-def can_run(node: Node, demands: Sequence[Demand]) -> bool:
+def can_run_tasks(node: Node, demands: Sequence[NodeRequirements]) -> bool:
     """Whether the constraints and the platform of the tasks allow the node."""
-    return not any(demand.static_refusal(node, Refusals(), has_data=True) for demand in demands)
+    return not any(demand.why_node_is_unsuitable(node, Refusals(), has_data=True) for demand in demands)
 
 
-def awaited_until(node: Node) -> float:
+def copy_node_awaited_until(node: Node) -> float:
     """Until when a node that is down may come back and keep its copy. Infinite if it is up."""
     return float("inf") if node.status.state == NODE_STATE_READY else seconds_of(node.status.since) + DOWN_GRACE_PERIOD

@@ -13,17 +13,24 @@ from swarm.rules.reports import is_cut
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, Node, UsedVolume, Volume
 
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.anonymous import names_set_aside_on_stop, unneeded_volume_names
-from orchestrator.core.volumes.directories import directories_on
-from orchestrator.core.volumes.groups import MOVES, Cause, Group, GroupedVolume, groups_of, is_superseded
-from orchestrator.core.volumes.room import Rooms
+from orchestrator.core.volumes.anonymous import unneeded_volume_names, volume_names_unused_after_stop
+from orchestrator.core.volumes.directories import pinning_directories_on
+from orchestrator.core.volumes.groups import (
+    MOVES,
+    Cause,
+    GroupedVolume,
+    MoveGroup,
+    is_superseded_on_node,
+    move_groups_of,
+)
+from orchestrator.core.volumes.room import FreeResources
 from orchestrator.core.volumes.slot_data import placeholder_task, tasks_of_slot
 from orchestrator.core.volumes.slots import has_no_files
-from orchestrator.core.volumes.targets import Targets
-from orchestrator.core.volumes.users import Users
+from orchestrator.core.volumes.targets import MoveTargets
+from orchestrator.core.volumes.users import VolumeSlotIndex
 
 MEANT_TO_STAY = frozenset(
     {
@@ -57,44 +64,46 @@ class DrainOutcome:
         return self.is_data and self.cause != MOVES
 
 
-def departures(snapshot: Snapshot, node: Node) -> list[DrainOutcome]:
+def drain_outcomes(snapshot: Snapshot, node: Node) -> list[DrainOutcome]:
     """What a drain does with each volume of the node, sorted by name.
 
     The result includes the bind-mounted host directories that keep slots on the node."""
-    users, found = Users(snapshot), []
-    rooms = Rooms(snapshot, users)
-    for group, causes in drained_groups(snapshot, users, node, volume_names_on(snapshot, users, node)):
+    users, found = VolumeSlotIndex(snapshot), []
+    rooms = FreeResources(snapshot, users)
+    for group, causes in groups_with_stay_causes(snapshot, users, node, volume_names_on(snapshot, users, node)):
         has_begun = all(moving_volume(snapshot, name, node) for name in group.names)
         obstacle = (
-            MOVES if has_begun or any(causes) else _reserve_target_node(Targets(snapshot, users, group, rooms), rooms)
+            MOVES
+            if has_begun or any(causes)
+            else _reserve_target_node(MoveTargets(snapshot, users, group, rooms), rooms)
         )
         for member, cause in zip(group.members, causes, strict=True):
             services = sorted({user.service.spec.name for user in member.users if user.is_kept})
             moving = moving_volume(snapshot, member.name, node)
             found.append(DrainOutcome(member.name, MOVES if moving else cause or obstacle, services, moving))
-    bound = {str(each): each.service.spec.name for each in directories_on(snapshot, node.id)}
+    bound = {str(each): each.service.spec.name for each in pinning_directories_on(snapshot, node.id)}
     found += (DrainOutcome(name, control.STAY_CAUSE_DIRECTORY, [service]) for name, service in bound.items())
     if _may_have_unreported_volumes(snapshot, node):
         found.append(DrainOutcome("", control.STAY_CAUSE_UNREPORTED))
     return sorted(found, key=lambda each: each.name)
 
 
-def drained_groups(
-    snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
-) -> Iterator[tuple[Group, list[Cause]]]:
+def groups_with_stay_causes(
+    snapshot: Snapshot, users: VolumeSlotIndex, node: Node, names: Iterable[str]
+) -> Iterator[tuple[MoveGroup, list[Cause]]]:
     """Sorts these volumes into groups that move together, and says for each volume why it stays (or `MOVES`).
 
     A group needs a target node only if all its volumes have `MOVES`."""
     reported = {used.name: used for used in node.description.used_volumes}
-    for group in groups_of(snapshot, users, node, names):
+    for group in move_groups_of(snapshot, users, node, names):
         is_empty = all(reported.get(name, UsedVolume()).empty for name in group.names)  # the quicker check
-        if is_empty and is_dispensable(snapshot, group):
+        if is_empty and may_drain_skip(snapshot, group):
             continue
         causes = [_why_volume_stays(snapshot, each, reported.get(each.name, UsedVolume())) for each in group.members]
         yield group, [cause or control.STAY_CAUSE_LINKED for cause in causes] if any(causes) else causes
 
 
-def is_dispensable(snapshot: Snapshot, group: Group) -> bool:
+def may_drain_skip(snapshot: Snapshot, group: MoveGroup) -> bool:
     """Whether a drain may skip these volumes: they have no files, and their tasks can start elsewhere without them.
 
     False if a task waits for them, or if a volume in use has a primary node, because tasks run only there."""
@@ -113,10 +122,10 @@ def moving_volume(snapshot: Snapshot, name: str, node: Node) -> Volume | None:
     return volume if volume is not None and volume.home.node_id == node.id and volume.home.next_node_id else None
 
 
-def volume_names_on(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
+def volume_names_on(snapshot: Snapshot, users: VolumeSlotIndex, node: Node) -> list[str]:
     """The names of the node's volumes. They include those of its tasks, as its report may be late or truncated."""
     names = {used.name for used in node.description.used_volumes}
-    names.update(volume.spec.name for volume in snapshot.volumes.with_primary(node.id))
+    names.update(volume.spec.name for volume in snapshot.volumes.with_primary_node(node.id))
     for owner in {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}:
         names.update(
             name
@@ -124,7 +133,7 @@ def volume_names_on(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
             if name not in names
             and any(user.node_id == node.id and user.is_kept for user in users.slots_of_volume(name))
         )
-    return sorted(names - unneeded_volume_names(snapshot, node, names) - names_set_aside_on_stop(snapshot, node))
+    return sorted(names - unneeded_volume_names(snapshot, node, names) - volume_names_unused_after_stop(snapshot, node))
 
 
 def _why_volume_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> Cause:
@@ -133,14 +142,14 @@ def _why_volume_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolum
         return member.cause
     if not is_needed and (is_superseded_volume(member.name) or used.differing_files):
         return control.STAY_CAUSE_SNAPSHOT
-    if clone_owning(snapshot, member.name):
+    if find_owning_clone(snapshot, member.name):
         return control.STAY_CAUSE_CLONE
     if not is_needed and (used.by_hand or used.in_container):
         return control.STAY_CAUSE_STANDALONE
     return member.cause
 
 
-def _reserve_target_node(targets: Targets, rooms: Rooms) -> Cause:
+def _reserve_target_node(targets: MoveTargets, rooms: FreeResources) -> Cause:
     """Reserves room on the first node that can take the volumes, and returns `MOVES`. Else returns why none can."""
     cause = control.STAY_CAUSE_NO_TARGET
     for node in sorted(targets.eligible_nodes(), key=lambda each: each.id):
@@ -161,4 +170,4 @@ def _may_have_unreported_volumes(snapshot: Snapshot, node: Node) -> bool:
     used = node.description.used_volumes
     if not used or not is_cut(node.description):
         return False
-    return not is_superseded_volume(used[-1].name) and not is_superseded(snapshot, used[-1].name, node)
+    return not is_superseded_volume(used[-1].name) and not is_superseded_on_node(snapshot, used[-1].name, node)

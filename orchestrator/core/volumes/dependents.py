@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import Service
 from orchestrator.core.queries.volumes import mount_holds_data, volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.anonymous import has_anonymous_data
-from orchestrator.core.volumes.directories import directories_of_service
+from orchestrator.core.volumes.directories import directories_pinning_service
 from orchestrator.core.volumes.slot_data import slot_numbers
 
 _WITH_DATA: WeakKeyDictionary[Snapshot, list[Service]] = WeakKeyDictionary()  # the advice for each waiting service asks
@@ -64,7 +64,7 @@ def _has_data(snapshot: Snapshot, service: Service) -> bool:
     return not service.removing and (
         any(mount_holds_data(snapshot, each, volume_named(snapshot, each.source).spec) for each in written)
         or has_anonymous_data(snapshot, service)
-        or bool(directories_of_service(snapshot, service))
+        or bool(directories_pinning_service(snapshot, service))
     )
 
 

@@ -16,10 +16,10 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, Mount, Service, SlotData, Task
 
 from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.slot_data import data_of, data_of_service, placeholder_task
+from orchestrator.core.volumes.slot_data import data_of_service, data_of_slot, placeholder_task
 
 
-class Directory(NamedTuple):
+class PinningDirectory(NamedTuple):
     """A host directory that keeps a slot on its node, because a task has changed files there."""
 
     service: Service
@@ -30,24 +30,24 @@ class Directory(NamedTuple):
         return f"{self.service.spec.name}:{self.data.name}"
 
 
-def directories_of(snapshot: Snapshot, task: Task) -> Iterator[Directory]:
+def directories_pinning_task(snapshot: Snapshot, task: Task) -> Iterator[PinningDirectory]:
     """The host directories that keep the task's slot or its sidecars on a node. That node may have been removed."""
     own = snapshot.services.get(task.service_id)
     for service in (own, *sidecars_of(snapshot, own.id)) if own is not None and task.slot else ():
-        if data_mounts(service):
-            found = data_of(snapshot, placeholder_task(service, task.slot))
-            yield from (Directory(service, each) for each in found if is_pinning_directory(service, each))
+        if bind_mounts_with_data(service):
+            found = data_of_slot(snapshot, placeholder_task(service, task.slot))
+            yield from (PinningDirectory(service, each) for each in found if is_pinning_directory(service, each))
 
 
-def directories_of_service(snapshot: Snapshot, service: Service) -> list[Directory]:
-    found = data_of_service(snapshot, service) if data_mounts(service) else ()
-    return [Directory(service, each) for each in found if is_pinning_directory(service, each)]
+def directories_pinning_service(snapshot: Snapshot, service: Service) -> list[PinningDirectory]:
+    found = data_of_service(snapshot, service) if bind_mounts_with_data(service) else ()
+    return [PinningDirectory(service, each) for each in found if is_pinning_directory(service, each)]
 
 
-def directories_on(snapshot: Snapshot, node_id: str) -> list[Directory]:
+def pinning_directories_on(snapshot: Snapshot, node_id: str) -> list[PinningDirectory]:
     """The host directories that keep slots on this node, sorted by service and slot."""
     services = sorted((each for each in snapshot.services if not each.removing), key=lambda each: each.spec.name)
-    found = (each for service in services for each in directories_of_service(snapshot, service))
+    found = (each for service in services for each in directories_pinning_service(snapshot, service))
     return [each for each in found if each.data.node_id == node_id]
 
 
@@ -58,11 +58,13 @@ def is_pinning_directory(service: Service, data: SlotData) -> bool:
     if data.kind != SlotData.KIND_DIRECTORY or not data.node_id or not data.slot:
         return False
     path = PurePosixPath(data.name)
-    sources = (PurePosixPath(in_slot(each.source, service.spec.name, data.slot)) for each in data_mounts(service))
+    sources = (
+        PurePosixPath(in_slot(each.source, service.spec.name, data.slot)) for each in bind_mounts_with_data(service)
+    )
     return any(each.is_relative_to(path) or path.is_relative_to(each) for each in sources)
 
 
-def data_mounts(service: Service) -> list[Mount]:
+def bind_mounts_with_data(service: Service) -> list[Mount]:
     """The service's bind mounts that may hold data. Empty if it has the label `swarm.fresh=true`."""
     mounts = () if is_fresh_service(service.spec) else service.spec.task.container.mounts
     return [each for each in mounts if each.type == MOUNT_TYPE_BIND and may_hold_data(each)]

@@ -18,13 +18,13 @@ from swarm.v1.types_pb2 import Node, Volume
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import anonymous_volumes
 from orchestrator.core.volumes.anonymous import unneeded_volume_names
-from orchestrator.core.volumes.homes import is_missing_on_primary, users_of
-from orchestrator.core.volumes.setting_aside import SetAside, surplus_rollback_volumes
+from orchestrator.core.volumes.primary_nodes import is_missing_on_primary, services_using_volume
+from orchestrator.core.volumes.setting_aside import RollbackVolumeLister, surplus_rollback_volumes
 
 MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; the oldest go first
 
 
-def discard_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
+def discard_anonymous_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
     """Updates each node's lists of anonymous volumes to delete now or later, and removes their `Volume` objects.
 
     Call this before the reaper deletes a removed service or an old task from the store."""
@@ -65,7 +65,9 @@ def _is_volume_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[st
         owner.service_id in gone if home is None else bool(unneeded_volume_names(snapshot, home, [volume.spec.name]))
     )
     is_deleted = bool(volume.home.node_id) and is_missing_on_primary(snapshot, volume)  # by a user, on its node
-    return (is_unneeded or is_deleted) and not any(users_of(snapshot, volume))  # a rollback may be taking it back
+    return (is_unneeded or is_deleted) and not any(
+        services_using_volume(snapshot, volume)
+    )  # a rollback may be taking it back
 
 
 def _update_node_lists(
@@ -73,7 +75,10 @@ def _update_node_lists(
 ) -> Iterator[Change]:
     """Updates each node's lists of removed services and of volumes. The `mounted` volumes stay."""
     taken_over = {owner.service_id for owner in map(owner_of_anonymous, mounted) if owner}
-    set_aside, nodes = SetAside(snapshot, now, mounted), list(filter(None, map(snapshot.nodes.get, sorted(removed))))
+    set_aside, nodes = (
+        RollbackVolumeLister(snapshot, now, mounted),
+        list(filter(None, map(snapshot.nodes.get, sorted(removed)))),
+    )
     volumes = {
         node.id: {name: owner for name, owner in anonymous_volumes(node).items() if name not in mounted}
         for node in nodes

@@ -24,13 +24,13 @@ from orchestrator.core.queries.roles import is_cache_mount
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import has_run
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.contents import candidates
-from orchestrator.core.volumes.directories import directories_of_service
+from orchestrator.core.volumes.contents import known_contents
+from orchestrator.core.volumes.directories import directories_pinning_service
 from orchestrator.core.volumes.slots import has_no_files
 
 
 @dataclass(frozen=True)
-class Replacement:
+class VolumeReplacement:
     """A mount path that gets another volume in a change. A volume name with placeholders gives one for each slot or node."""
 
     mounts: LeftMount
@@ -51,14 +51,14 @@ class Replacement:
         return f"{self.after.name} {verb} {new} at {self.mount.target}, but its data is in {self.old}"
 
 
-def mounts_left_by_deployment(snapshot: Snapshot, wanted: Sequence[ServiceSpec], *, prune: bool) -> list[LeftMount]:
+def mounts_dropped_by_deployment(snapshot: Snapshot, wanted: Sequence[ServiceSpec], *, prune: bool) -> list[LeftMount]:
     """The mounts whose data a deployment would no longer use. `wanted` are the new specs of one stack's services."""
     stack = wanted[0].labels.get(STACK_LABEL) if wanted else None
     current = [each.spec for each in snapshot.services if stack and each.spec.labels.get(STACK_LABEL) == stack]
-    return mounts_left_by_change(snapshot, current, wanted, prune=prune)
+    return mounts_dropped_by_change(snapshot, current, wanted, prune=prune)
 
 
-def mounts_left_by_change(
+def mounts_dropped_by_change(
     snapshot: Snapshot, current: Sequence[ServiceSpec], wanted: Sequence[ServiceSpec], *, prune: bool = False
 ) -> list[LeftMount]:
     """The mounts whose data is no longer used if `wanted` replaces the stored specs `current`.
@@ -66,14 +66,16 @@ def mounts_left_by_change(
     The result includes the anonymous volumes that the nodes have reported."""
     seen = {}
     for service in (each for spec in current for each in snapshot.services.named(spec.name)):
-        written = {each.volume.target: each.name for each in anonymous.required_by_service(snapshot, service)}
+        written = {
+            each.volume.target: each.name for each in anonymous.anonymous_volumes_pinning_service(snapshot, service)
+        }
         seen[service.spec.name] = [
             Mount(type=MOUNT_TYPE_VOLUME, source=name, target=target) for target, name in sorted(written.items())
         ]
     return list(left_mounts(current, wanted, prune=prune, anonymous=seen))
 
 
-def replacements(snapshot: Snapshot, found: Iterable[LeftMount]) -> list[Replacement]:
+def find_volume_replacements(snapshot: Snapshot, found: Iterable[LeftMount]) -> list[VolumeReplacement]:
     """The mounts among `found` whose path gets another volume. Caches are left out."""
     return [
         each
@@ -88,7 +90,7 @@ def replacements(snapshot: Snapshot, found: Iterable[LeftMount]) -> list[Replace
 
 def _expand_replacements(
     snapshot: Snapshot, mounts: LeftMount, after: ServiceSpec, mount: Mount
-) -> Iterator[Replacement]:
+) -> Iterator[VolumeReplacement]:
     old, new = place_of(mounts.before, mounts.old), place_of(after, mount)
     if is_for_task(old):
         return  # each task starts empty anyway
@@ -103,7 +105,7 @@ def _expand_replacements(
             is_used[names] = is_used.get(names, False) or has_written
     for (one, other), was_used in sorted(is_used.items()):
         if one != other:
-            yield Replacement(mounts, after, mount, one, other, was_used)
+            yield VolumeReplacement(mounts, after, mount, one, other, was_used)
 
 
 def _has_mounted(snapshot: Snapshot, task: Task, mount: Mount) -> bool:
@@ -122,27 +124,29 @@ def _merged_volume_spec(snapshot: Snapshot, mount: Mount) -> VolumeSpec:
 
 
 def replacements_losing_files(
-    snapshot: Snapshot, found: Iterable[Replacement], empty: Collection[str] = ()
-) -> list[Replacement]:
+    snapshot: Snapshot, found: Iterable[VolumeReplacement], empty: Collection[str] = ()
+) -> list[VolumeReplacement]:
     """The replacements that would leave a mount without its files.
 
     `empty`: the volumes and subpaths in which the nodes have just found no file."""
     return [
-        each for each in found if had_files(snapshot, each, empty) and _new_volume_starts_empty(snapshot, each, empty)
+        each
+        for each in found
+        if old_volume_had_files(snapshot, each, empty) and _new_volume_starts_empty(snapshot, each, empty)
     ]
 
 
-def had_files(snapshot: Snapshot, replacement: Replacement, empty: Collection[str]) -> bool:
+def old_volume_had_files(snapshot: Snapshot, replacement: VolumeReplacement, empty: Collection[str]) -> bool:
     mounts, name = replacement.mounts, replacement.old
     if mounts.old.type != MOUNT_TYPE_VOLUME:
         services = snapshot.services.named(mounts.before.name)
-        return any(each.data.name == name for one in services for each in directories_of_service(snapshot, one))
+        return any(each.data.name == name for one in services for each in directories_pinning_service(snapshot, one))
     if name in empty or _merged_volume_spec(snapshot, mounts.old).options.get("type") == "tmpfs":
         return False
     return replacement.was_used or _has_files_anywhere(snapshot, name)
 
 
-def _new_volume_starts_empty(snapshot: Snapshot, replacement: Replacement, empty: Collection[str]) -> bool:
+def _new_volume_starts_empty(snapshot: Snapshot, replacement: VolumeReplacement, empty: Collection[str]) -> bool:
     """Whether the volume that replaces the old one will be empty.
 
     A volume with options is assumed to have files, because they name storage that exists, such as an NFS export. A
@@ -155,4 +159,4 @@ def _new_volume_starts_empty(snapshot: Snapshot, replacement: Replacement, empty
 
 
 def _has_files_anywhere(snapshot: Snapshot, place: str) -> bool:
-    return any(not each.is_empty for each in candidates(snapshot, volume_of(place)))
+    return any(not each.is_empty for each in known_contents(snapshot, volume_of(place)))

@@ -26,27 +26,27 @@ from swarm.v1.types_pb2 import Node, Volume
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
-    Candidate,
-    candidates,
+    VolumeContents,
     contents_on_node,
-    is_current,
+    is_up_to_date,
+    known_contents,
 )
-from orchestrator.core.volumes.copies import can_run, demands_on, sibling_volumes
-from orchestrator.core.volumes.homes import (
+from orchestrator.core.volumes.copies import can_run_tasks, demands_of_volume_users, sibling_volumes
+from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
     copies_of,
     copies_to_avoid,
-    has_difference,
-    others_in_set,
-    report_of,
+    has_wrong_files_in_copy,
+    other_volumes_in_copy_set,
     set_primary,
+    volume_report_of,
 )
-from orchestrator.core.volumes.members import quorum_using
 from orchestrator.core.volumes.promotion import apply_promotion
 from orchestrator.core.volumes.sets import failover_time
 
 
-class LossClock(NamedTuple):
+class FailoverClock(NamedTuple):
     """The times that decide when a volume fails over."""
 
     now: float  # the wall-clock time
@@ -54,12 +54,12 @@ class LossClock(NamedTuple):
     doubt_ends: Callable[[], float]  # until when the managers themselves may be the ones that are cut off
 
 
-def replace_unfit_primary(snapshot: Snapshot, volume: Volume, node: Node, clock: LossClock) -> float | None:
+def replace_unfit_primary(snapshot: Snapshot, volume: Volume, node: Node, clock: FailoverClock) -> float | None:
     """Gives the volume a new primary node if the current one is up, but its disk or tunnels do not work.
 
     The copy takes over at once when it has the node's last writes, and otherwise as in `replace_lost_primary`. Returns
     the wall-clock time at which to decide again, or None."""
-    copy, primary = successor_copy(snapshot, volume), volume.home
+    copy, primary = copy_for_failover(snapshot, volume), volume.home
     if copy is None:  # so the lease continues, and the tasks serve as well as they can
         return None
     if primary.HasField("leaving_since") and copy.held.settled == primary.leaving_since:
@@ -68,13 +68,13 @@ def replace_unfit_primary(snapshot: Snapshot, volume: Volume, node: Node, clock:
     return replace_lost_primary(snapshot, volume, node, clock)
 
 
-def replace_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
+def replace_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: FailoverClock) -> float | None:
     """Gives the volume a new primary node (`volume.home`) once a failover or the operator's promotion is due.
 
     `node` is the lost node, or None if it was removed. Returns the wall-clock time at which to decide again, or None."""
     _turn_move_into_copy(volume)
     primary, now = volume.home, clock.now
-    found, promoted = candidates(snapshot, volume.spec.name), primary.promoted_node_id
+    found, promoted = known_contents(snapshot, volume.spec.name), primary.promoted_node_id
     if not promoted and node is None and (back := _contents_of_rejoined_host(volume, found)):
         set_primary(snapshot, volume, back.node_id, now, keeps_own=True, given_up=[back])
         return None
@@ -104,10 +104,10 @@ def _turn_move_into_copy(volume: Volume) -> None:
 
 def _may_hold_lease(node: Node | None, volume: Volume) -> bool:
     """Whether the lost primary node uses the volume under a lease. A removed node may, if the volume has `failover`."""
-    return volume.spec.copies.HasField("failover") if node is None else report_of(node, volume).leased
+    return volume.spec.copies.HasField("failover") if node is None else volume_report_of(node, volume).leased
 
 
-def _takeover_due_at(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
+def _takeover_due_at(snapshot: Snapshot, volume: Volume, node: Node | None, clock: FailoverClock) -> float | None:
     """The wall-clock time from which another node may become the primary. None if the operator has to decide."""
     is_leased = _may_hold_lease(node, volume)
     lease_ends = clock.now + TAKEOVER_DELAY - clock.waited if is_leased else clock.now
@@ -119,34 +119,34 @@ def _takeover_due_at(snapshot: Snapshot, volume: Volume, node: Node | None, cloc
     return max(lease_ends, seconds_of(lost_since) + failover_time(snapshot, volume), clock.doubt_ends())
 
 
-def _fail_over_to_best_copy(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], now: float) -> None:
+def _fail_over_to_best_copy(snapshot: Snapshot, volume: Volume, found: Sequence[VolumeContents], now: float) -> None:
     """Makes the node with the best copy the volume's primary node. Does nothing if no copy may take over."""
-    if copy := successor_copy(snapshot, volume):
+    if copy := copy_for_failover(snapshot, volume):
         node_ids = (volume.home.node_id, copy.node.id)
         superseded = [each for each in found if each.node_id in node_ids and _is_superseded_by_failover(each, volume)]
         set_primary(snapshot, volume, copy.node.id, now, copy.held.contents_at, given_up=superseded)
 
 
-def _is_superseded_by_failover(candidate: Candidate, volume: Volume) -> bool:
+def _is_superseded_by_failover(candidate: VolumeContents, volume: Volume) -> bool:
     """Whether these files are the lost primary node's own volume, or a copy on another node."""
     return candidate.is_own == (candidate.node_id == volume.home.node_id)
 
 
-def _contents_of_rejoined_host(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
+def _contents_of_rejoined_host(volume: Volume, found: Sequence[VolumeContents]) -> VolumeContents | None:
     """The volume's current contents on the host of its removed primary node, if that host has joined again. Or None."""
     for each in found:
         is_that_host = each.node is not None and each.node.description.hostname == volume.home.removed.hostname
         is_its_volume = each.contents.version.term == volume.home.removed.contents.version.term
-        if is_that_host and is_its_volume and each.is_own and each.is_reachable and is_current(each, found):
+        if is_that_host and is_its_volume and each.is_own and each.is_reachable and is_up_to_date(each, found):
             return each
     return None
 
 
-def successor_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
+def copy_for_failover(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
     """The copy that takes over from a lost primary node automatically.
 
     None if that would discard newer files, or give older data to a member of a cluster with `swarm.quorum`."""
-    primary, found = volume.home, candidates(snapshot, volume.spec.name)
+    primary, found = volume.home, known_contents(snapshot, volume.spec.name)
     lost = contents_on_node(found, primary.node_id, own=True)
     last = primary.removed.contents if lost is None else lost.contents
     others, copies = [each for each in found if each is not lost], copies_of(snapshot, volume)
@@ -162,18 +162,18 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
         )
         ignored = [each for each in avoided if each and each.contents.version.term == reported.contents.version.term]
         counted = [each for each in others if each not in ignored]
-        return copy.is_reachable and is_current(reported, counted) and (is_behind or not was_passed_over)
+        return copy.is_reachable and is_up_to_date(reported, counted) and (is_behind or not was_passed_over)
 
-    beside, demands = _nodes_of_volumes_mounted_with(snapshot, volume), demands_on(snapshot, volume)
+    beside, demands = _nodes_of_volumes_mounted_with(snapshot, volume), demands_of_volume_users(snapshot, volume)
     fit = [] if primary.conflict or quorum_using(snapshot, volume) else filter(may_take_over, copies)
 
     def drawbacks(copy: CompleteCopy) -> tuple[bool, bool, int, bool]:
         left_out = sum(
             not _can_fail_over_to_same_node(snapshot, each, volume, copy.node)
-            for each in others_in_set(snapshot, volume)
+            for each in other_volumes_in_copy_set(snapshot, volume)
         )
-        differs = has_difference(snapshot, volume, copy.node)
-        return not can_run(copy.node, demands), copy.node.id not in beside, left_out, differs
+        differs = has_wrong_files_in_copy(snapshot, volume, copy.node)
+        return not can_run_tasks(copy.node, demands), copy.node.id not in beside, left_out, differs
 
     return min(fit, key=drawbacks, default=None)
 
@@ -183,7 +183,7 @@ def _can_fail_over_to_same_node(snapshot: Snapshot, other: Volume, lost: Volume,
     if other.home.node_id != lost.home.node_id:
         return other.home.node_id == node.id
     has_copy = any(copy.node.id == node.id for copy in copies_of(snapshot, other))
-    return has_copy and can_run(node, demands_on(snapshot, other))
+    return has_copy and can_run_tasks(node, demands_of_volume_users(snapshot, other))
 
 
 def _nodes_of_volumes_mounted_with(snapshot: Snapshot, volume: Volume) -> set[str]:

@@ -13,11 +13,11 @@ from swarm.v1.types_pb2 import Node, Service, TaskImage, Volume
 from orchestrator.core.queries.pods import pod_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.copies import can_run, demand_on
-from orchestrator.core.volumes.homes import possible_users, volume_sets
+from orchestrator.core.volumes.copies import can_run_tasks, demand_on_copy_node
+from orchestrator.core.volumes.primary_nodes import services_that_may_use, volumes_needed_together
 
 
-def fails_over(volume: Volume) -> bool:
+def has_failover(volume: Volume) -> bool:
     return volume.spec.copies.HasField("failover")
 
 
@@ -31,19 +31,19 @@ def failover_volumes(snapshot: Snapshot, service: Service) -> list[Volume]:
     """The volumes whose failover would start tasks of the service on another node."""
     if service.removing or service.spec.task.HasField("one_off"):
         return []
-    sets = (volumes for each in pod_services(snapshot, service) for volumes in volume_sets(snapshot, each))
-    return [volume for volumes in sets for volume in volumes if fails_over(volume)]
+    sets = (volumes for each in pod_services(snapshot, service) for volumes in volumes_needed_together(snapshot, each))
+    return [volume for volumes in sets for volume in volumes if has_failover(volume)]
 
 
-def copy_nodes(snapshot: Snapshot, service: Service) -> set[str]:
+def failover_node_ids(snapshot: Snapshot, service: Service) -> set[str]:
     """The ids of the nodes with copies of the volumes whose failover would move the service."""
     return {copy.node_id for volume in failover_volumes(snapshot, service) for copy in volume.copies}
 
 
-def able_nodes(snapshot: Snapshot, service: Service, node_ids: Set[str]) -> set[str]:
+def nodes_able_to_run(snapshot: Snapshot, service: Service, node_ids: Set[str]) -> set[str]:
     """The ids among `node_ids` of the nodes that meet the constraints and the platform of the service and its sidecars."""
-    demands = [demand_on(snapshot, each) for each in pod_services(snapshot, service)] if node_ids else []
-    return {node.id for node in map(snapshot.nodes.get, node_ids) if node is not None and can_run(node, demands)}
+    demands = [demand_on_copy_node(snapshot, each) for each in pod_services(snapshot, service)] if node_ids else []
+    return {node.id for node in map(snapshot.nodes.get, node_ids) if node is not None and can_run_tasks(node, demands)}
 
 
 def images_of(snapshot: Snapshot, service: Service) -> list[TaskImage]:
@@ -55,11 +55,11 @@ def images_of(snapshot: Snapshot, service: Service) -> list[TaskImage]:
     return [TaskImage(name=name, digest=digest, in_swarm=in_swarm) for name, digest, in_swarm in sorted(found)]
 
 
-def services_needing(snapshot: Snapshot, node: Node, digests: Set[str]) -> Iterator[str]:
+def services_needing_images(snapshot: Snapshot, node: Node, digests: Set[str]) -> Iterator[str]:
     """The ids of the services for whose failover the node needs an image with one of these digests."""
-    volumes = filter(fails_over, snapshot.volumes.with_copy_on(node.id))
-    users = {each.id: each for volume in volumes for each in possible_users(snapshot, volume.spec.name)}
+    volumes = filter(has_failover, snapshot.volumes.with_copy_on(node.id))
+    users = {each.id: each for volume in volumes for each in services_that_may_use(snapshot, volume.spec.name)}
     for service in {each.id: each for user in users.values() for each in pod_services(snapshot, user)}.values():
         has_image = any(image.digest in digests for image in images_of(snapshot, service))
-        if has_image and able_nodes(snapshot, service, copy_nodes(snapshot, service) & {node.id}):
+        if has_image and nodes_able_to_run(snapshot, service, failover_node_ids(snapshot, service) & {node.id}):
             yield service.id

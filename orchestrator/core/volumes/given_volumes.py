@@ -19,13 +19,13 @@ from swarm.specs.storage.volumes import copy_holders
 from swarm.specs.templates import expanded, values_of
 from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task, Volume
 
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.states import has_run
 from orchestrator.core.store.tables import reported_volumes
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.slots import local_volume_names
 
 MAX_UNREPORTED = 64  # names in a record that the node does not report; the oldest go first
 
@@ -39,7 +39,7 @@ def _given_volumes_of(node: Node) -> GivenVolumes | None:
     return GivenVolumes(names=sorted(_held_volume_names(node))) if _is_ready(node) else None
 
 
-def record_after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | None:
+def given_volumes_after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | None:
     """The new `Node.given`, the list of assigned volumes, after the node's description or state has changed.
 
     None if the node has no list yet, and is not ready."""
@@ -55,7 +55,7 @@ def record_after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolume
     return _without_oldest_unreported([name for name in (*names, *sorted(added)) if name not in removed], held)
 
 
-def give_volumes(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Change]:
+def record_given_volumes(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Change]:
     """Adds volumes to `Node.given`, so that the managers trust the node's reports of them. These may come later."""
     node = snapshot.nodes.get(node_id)
     record = None if node is None else _given_volumes_of(node)
@@ -78,10 +78,12 @@ def record_volumes_of_removed_tasks(before: Snapshot, after: Snapshot, changes: 
     mounted = {
         node_id: set(_mounted_volume_names(before, node_id, tasks)) for node_id, tasks in sorted(by_node.items())
     }
-    return [change for node_id, names in mounted.items() if names for change in give_volumes(after, node_id, names)]
+    return [
+        change for node_id, names in mounted.items() if names for change in record_given_volumes(after, node_id, names)
+    ]
 
 
-def record_volumes_of_former_holders(snapshot: Snapshot, changes: Iterable[Change]) -> list[Change]:
+def record_volumes_of_withdrawn_copies(snapshot: Snapshot, changes: Iterable[Change]) -> list[Change]:
     """Adds a volume to `Node.given` if `changes` take its copy from that node, which may still report the copy later.
 
     A node loses a copy when a move is cancelled, or another node gets the copy. `changes` must not change any node."""
@@ -92,7 +94,11 @@ def record_volumes_of_former_holders(snapshot: Snapshot, changes: Iterable[Chang
             new = change.object if isinstance(change, Update) else None
             for node_id in copy_holders(old) - (copy_holders(new) if isinstance(new, Volume) else set()):
                 by_node[node_id].append(old.spec.name)
-    return [change for node_id, names in sorted(by_node.items()) for change in give_volumes(snapshot, node_id, names)]
+    return [
+        change
+        for node_id, names in sorted(by_node.items())
+        for change in record_given_volumes(snapshot, node_id, names)
+    ]
 
 
 def _is_ready(node: Node) -> bool:
@@ -119,7 +125,7 @@ def _volumes_assigned_to(snapshot: Snapshot, node: Node, names: set[str]) -> set
 
 def _nodes_chosen_for_volume(snapshot: Snapshot, name: str) -> set[str]:
     """The ids of the nodes that the managers chose to hold the volume, a copy of it, or its data in a cloned stack."""
-    clone = clone_owning(snapshot, name)
+    clone = find_owning_clone(snapshot, name)
     cloned = {each.node_id for each in clone.copy.volumes if each.name == name} if clone is not None else set()
     return cloned.union(*map(copy_holders, (volume_named(snapshot, name), *snapshot.volumes.namesakes(name))))
 
@@ -134,7 +140,7 @@ def _mounted_volume_names(snapshot: Snapshot, node_id: str, tasks: Iterable[Task
         revision = snapshot.revisions.get(revision_id)
         if revision is None or node is None:
             continue
-        for source in local_volumes(snapshot, revision.spec.task, with_fresh=False):
+        for source in local_volume_names(snapshot, revision.spec.task, with_fresh=False):
             if "{{" in source:
                 yield from (expanded(source, values_of(task, revision.spec, node.description)) for task in replicas)
             else:

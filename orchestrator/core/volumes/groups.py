@@ -17,19 +17,19 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, ContentsVersion, Node, Service,
 from orchestrator.core.queries.volumes import volume_pins_tasks
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
-    Candidate,
+    VolumeContents,
     cached_contents_reported_by,
-    candidates,
     conflict_on,
     contents_on_node,
     contents_reported_by,
-    ignored_nodes,
+    known_contents,
     may_conflict,
+    untrusted_node_ids,
 )
-from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.homes import is_missing_on_primary
+from orchestrator.core.volumes.directories import directories_pinning_task
+from orchestrator.core.volumes.primary_nodes import is_missing_on_primary
 from orchestrator.core.volumes.slot_data import placeholder_task
-from orchestrator.core.volumes.users import Owner, User, Users
+from orchestrator.core.volumes.users import Owner, VolumeSlot, VolumeSlotIndex
 
 type Cause = control.StayCause.ValueType
 MOVES = control.STAY_CAUSE_UNSPECIFIED
@@ -40,13 +40,13 @@ class GroupedVolume:
     """One volume of a node, with the slots that use it and the reason why it cannot move, if there is one."""
 
     name: str
-    users: Sequence[User]  # the slots that have this volume, or will get it
+    users: Sequence[VolumeSlot]  # the slots that have this volume, or will get it
     cause: Cause  # why it cannot move, even if a user asks for that
     is_namesake: bool = False  # other nodes keep volumes of their own under this name
 
 
 @dataclass(frozen=True)
-class Group:
+class MoveGroup:
     """The volumes of one node that must move together, because tasks need them on one node."""
 
     node: Node
@@ -57,7 +57,7 @@ class Group:
         return [each.name for each in self.members]
 
     @property
-    def users(self) -> list[User]:
+    def users(self) -> list[VolumeSlot]:
         return list({(user.service.id, user.slot): user for each in self.members for user in each.users}.values())
 
     @property
@@ -70,7 +70,7 @@ class Group:
         return not any(user.is_live for user in self.users)
 
 
-def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]) -> Iterator[Group]:
+def move_groups_of(snapshot: Snapshot, users: VolumeSlotIndex, node: Node, names: Iterable[str]) -> Iterator[MoveGroup]:
     """Yields the groups of volumes that must move together, for the node's volumes with these `names`, in their order.
 
     Caches and volumes with options are in no group."""
@@ -92,7 +92,7 @@ def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
                 owners.add(owner)
                 linked += users.volume_names_of_slot(*owner)
         if members:
-            yield Group(node, sorted(members, key=lambda each: each.name))
+            yield MoveGroup(node, sorted(members, key=lambda each: each.name))
 
 
 def reports_no_volume(node: Node, name: str) -> bool:
@@ -101,11 +101,11 @@ def reports_no_volume(node: Node, name: str) -> bool:
     return is_reporting and not any(contents_reported_by(node, name))
 
 
-def _examine_volume(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedVolume:
+def _examine_volume(snapshot: Snapshot, users: VolumeSlotIndex, node: Node, name: str) -> GroupedVolume:
     """Finds the slots that use the node's volume of this name, and any reason why it cannot move."""
     volume = snapshot.volumes.on_node(name, node.id) or Volume()
     is_home = volume.home.node_id == node.id
-    if not is_home and is_superseded(snapshot, name, node):
+    if not is_home and is_superseded_on_node(snapshot, name, node):
         return GroupedVolume(name, (), control.STAY_CAUSE_SUPERSEDED)
     is_used_elsewhere = any(user.node_id not in ("", node.id) for user in users.slots_of_volume(name))
     here = [user for user in users.slots_of_volume(name) if user.node_id == node.id or not is_used_elsewhere]
@@ -119,7 +119,9 @@ def _examine_volume(snapshot: Snapshot, users: Users, node: Node, name: str) -> 
     return GroupedVolume(name, here, _why_volume_cannot_move_now(snapshot, here, volume, name, node), is_namesake)
 
 
-def _why_volume_cannot_follow_slot(snapshot: Snapshot, users: Users, volume: Volume, name: str, node: Node) -> Cause:
+def _why_volume_cannot_follow_slot(
+    snapshot: Snapshot, users: VolumeSlotIndex, volume: Volume, name: str, node: Node
+) -> Cause:
     """Why the volume cannot move with its slot: each node or task has its own, or its files are gone. Otherwise `MOVES`."""
     mounts = users.mounts(name)
     if any(each.is_global for each in mounts):
@@ -134,7 +136,7 @@ def _why_volume_cannot_follow_slot(snapshot: Snapshot, users: Users, volume: Vol
 
 
 def _why_volume_cannot_move_now(
-    snapshot: Snapshot, here: Sequence[User], volume: Volume, name: str, node: Node
+    snapshot: Snapshot, here: Sequence[VolumeSlot], volume: Volume, name: str, node: Node
 ) -> Cause:
     """Why the volume cannot move now. `MOVES` if it can.
 
@@ -148,13 +150,13 @@ def _why_volume_cannot_move_now(
     return MOVES
 
 
-def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
+def is_superseded_on_node(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether the node's volume is outdated, because a move, failover, promotion or restore has replaced it."""
     if _was_superseded_by_promotion(snapshot, name, node):
         return True
     if not may_conflict(snapshot, name, node.id):
         return False
-    found, volume = candidates(snapshot, name, also=node.id), snapshot.volumes.by_name(name)
+    found, volume = known_contents(snapshot, name, also=node.id), snapshot.volumes.by_name(name)
     if (own := contents_on_node(found, node.id, own=True)) is None:
         return False
     moved = (each for each in (volume, *snapshot.volumes.namesakes(name)) if each and each.id == own.contents.volume_id)
@@ -181,12 +183,12 @@ def _was_superseded_by_promotion(snapshot: Snapshot, name: str, node: Node) -> b
     )
 
 
-def _supersedes(new: Candidate, old: Candidate) -> bool:
+def _supersedes(new: VolumeContents, old: VolumeContents) -> bool:
     is_earlier = versions.compare(new.contents, old.contents) in (Relation.OLDER, Relation.SUPERSEDED)
     return is_earlier and versions.conflicts_with(old.contents, new.contents)
 
 
-def has_other_files(snapshot: Snapshot, name: str, node: Node, source: Node) -> bool:
+def has_unrelated_files(snapshot: Snapshot, name: str, node: Node, source: Node) -> bool:
     """Whether `node` has files under this volume's name that are not just an older state of the volume on `source`."""
     own = contents_on_node(list(cached_contents_reported_by(snapshot, node, name)), node.id, own=True)
     if own is None or own.is_empty:
@@ -200,27 +202,30 @@ def has_other_files(snapshot: Snapshot, name: str, node: Node, source: Node) -> 
 
 def _has_unrelated_volumes_elsewhere(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether tasks have filled unrelated volumes of this name on other nodes."""
-    ignored = ignored_nodes(snapshot, name)
+    ignored = untrusted_node_ids(snapshot, name)
     others = (each for each in snapshot.nodes.with_volume(name) if each.id != node.id and each.id not in ignored)
     return any(
-        has_other_files(snapshot, name, other, node)
+        has_unrelated_files(snapshot, name, other, node)
         and not any(each.is_standalone for each in contents_reported_by(other, name))
         for other in others
     )
 
 
-def _may_namesake_move(declared: Volume, here: Collection[User]) -> bool:
+def _may_namesake_move(declared: Volume, here: Collection[VolumeSlot]) -> bool:
     """Whether a volume whose name other nodes use too may move: it has no primary node, and at most one slot uses it."""
     return not has_primary(declared) and len({user.owner for user in here}) <= 1
 
 
-def _has_host_directory_on(snapshot: Snapshot, user: User, node: Node) -> bool:
+def _has_host_directory_on(snapshot: Snapshot, user: VolumeSlot, node: Node) -> bool:
     service = snapshot.services[user.owner[0]]
-    return any(each.data.node_id == node.id for each in directories_of(snapshot, placeholder_task(service, user.slot)))
+    return any(
+        each.data.node_id == node.id
+        for each in directories_pinning_task(snapshot, placeholder_task(service, user.slot))
+    )
 
 
 def _has_untrusted_or_conflicting_files(snapshot: Snapshot, volume: Volume, name: str, node: Node) -> bool:
-    if volume.home.node_id != node.id and node.id in ignored_nodes(snapshot, name):
+    if volume.home.node_id != node.id and node.id in untrusted_node_ids(snapshot, name):
         return True
     conflict = conflict_on(snapshot, name, node)
     return conflict is not None and not (conflict.may_be_late_report and volume.home.next_node_id)

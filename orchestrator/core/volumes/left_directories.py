@@ -13,13 +13,13 @@ from swarm.specs.scheduling.modes import mode_name
 from swarm.v1.types_pb2 import Cluster, LeftDirectory, Service, SlotData
 
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
-from orchestrator.core.volumes.directories import data_mounts, is_pinning_directory
+from orchestrator.core.volumes.directories import bind_mounts_with_data, is_pinning_directory
 from orchestrator.core.volumes.slot_data import data_of_service
 
 MAX_LEFT = 1000  # directories in the list; the oldest go first
 
 
-def remember_directories(snapshot: Snapshot, service_ids: Iterable[str]) -> Iterator[Change]:
+def record_directories_of_removed_services(snapshot: Snapshot, service_ids: Iterable[str]) -> Iterator[Change]:
     """Updates the list of the host directories of removed services (`Cluster.left_directories`) after these services changed.
 
     Call this before the reaper deletes a removed service from the store."""
@@ -92,4 +92,4 @@ def _stack_of(service: Service) -> str:
 
 def _may_be_pinned_by_directory(service: Service) -> bool:
     is_replicated = mode_name(service.spec) == "replicated" and not service.spec.task.HasField("one_off")
-    return is_replicated and bool(data_mounts(service))
+    return is_replicated and bool(bind_mounts_with_data(service))

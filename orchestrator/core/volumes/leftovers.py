@@ -7,8 +7,8 @@ from swarm.rules.volume_versions import Relation, compare
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, UsedVolume
 
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.contents import candidates, contents_on_node
-from orchestrator.core.volumes.homes import is_lost
+from orchestrator.core.volumes.contents import contents_on_node, known_contents
+from orchestrator.core.volumes.primary_nodes import is_primary_lost
 
 
 class Leftover(NamedTuple):
@@ -28,9 +28,9 @@ def leftovers_of(snapshot: Snapshot, name: str) -> Iterator[Leftover]:
 
     If the primary node is lost, this yields nothing, because the older files may be all that is left of the volume."""
     volume = snapshot.table(kinds.VOLUME).by_name(name)
-    if volume is None or not volume.home.node_id or volume.home.conflict or is_lost(snapshot, volume):
+    if volume is None or not volume.home.node_id or volume.home.conflict or is_primary_lost(snapshot, volume):
         return
-    found, needed = candidates(snapshot, name), (volume.home.node_id, volume.home.next_node_id)
+    found, needed = known_contents(snapshot, name), (volume.home.node_id, volume.home.next_node_id)
     if (ours := contents_on_node(found, volume.home.node_id, own=True)) is None:
         return
     for other in found:

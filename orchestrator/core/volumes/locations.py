@@ -1,8 +1,8 @@
 """Says where the data of a slot is, and whether its next task must wait for that node.
 
-`locate` reads all records of data. The first of these that the slot has decides:
+`locate_slot_data` reads all records of data. The first of these that the slot has decides:
 
-1. a volume with a primary node (`homes`)
+1. a volume with a primary node (`primary_nodes`)
 2. an anonymous volume, until the wait for its node has ended (`anonymous`)
 3. any other named volume with files, or a directory of the host that the slot has changed (`slots`)
 4. volumes that it shares with tasks of other slots (`companions`)
@@ -20,8 +20,8 @@ from swarm.v1.types_pb2 import SlotData, Task, TaskSpec, Volume
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.homes import volumes_with_primary
-from orchestrator.core.volumes.slots import find_slot_node, has_data_on
+from orchestrator.core.volumes.primary_nodes import volumes_with_primary
+from orchestrator.core.volumes.slots import find_slot_node, slot_has_data_on
 
 
 class SharedVolumes(NamedTuple):
@@ -30,7 +30,7 @@ class SharedVolumes(NamedTuple):
     node_ids: Sequence[str]
 
 
-class Location(NamedTuple):
+class DataLocation(NamedTuple):
     """The node with the data of a slot. That node may have been removed."""
 
     node_id: str
@@ -48,7 +48,7 @@ class Location(NamedTuple):
         return self.data.node_ids if isinstance(self.data, SharedVolumes) else [self.node_id]
 
 
-def locate(
+def locate_slot_data(
     snapshot: Snapshot,
     task: Task,
     spec: TaskSpec,
@@ -56,36 +56,36 @@ def locate(
     *,
     new_primaries: Mapping[str, Volume] = frozendict(),
     shared_on: Sequence[str] = (),
-) -> Location | None:
+) -> DataLocation | None:
     """Where the data of the task's slot is. None if any node will do. `spec` includes the task's sidecars.
 
     `now` is the wall-clock time; by default no wait has ended. The other arguments are what the scheduler has decided since
     the snapshot: the volumes that got their first primary node, by id, and the nodes of the tasks that share its volumes."""
     for volume in volumes_with_primary(snapshot, spec, task.service_name, task.slot):
         if (current := new_primaries.get(volume.id, volume)).home.node_id:
-            return Location(current.home.node_id, current)
-    if awaited := next(awaited_anonymous(snapshot, task, now), None):
+            return DataLocation(current.home.node_id, current)
+    if awaited := next(locate_awaited_anonymous_volumes(snapshot, task, now), None):
         return awaited
     last = _last_location(snapshot, task, spec)
     if shared_on and not (last and last.is_required):
-        return Location(shared_on[0], SharedVolumes(shared_on))
+        return DataLocation(shared_on[0], SharedVolumes(shared_on))
     return last
 
 
-def awaited_anonymous(snapshot: Snapshot, task: Task, now: float) -> Iterator[Location]:
+def locate_awaited_anonymous_volumes(snapshot: Snapshot, task: Task, now: float) -> Iterator[DataLocation]:
     """The locations of the anonymous volumes without which the task must not start.
 
     A sidecar has none, because its main task has already waited for them."""
-    for each in () if task.partner_id else anonymous.awaited_volumes(snapshot, task, now):
-        yield Location(each.node_id, each, anonymous.awaited_until(snapshot, each))
+    for each in () if task.partner_id else anonymous.awaited_anonymous_volumes(snapshot, task, now):
+        yield DataLocation(each.node_id, each, anonymous.volume_awaited_until(snapshot, each))
 
 
-def _last_location(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Location | None:
+def _last_location(snapshot: Snapshot, task: Task, spec: TaskSpec) -> DataLocation | None:
     """The node where the slot has left files, or may have. None if there is none."""
     last = find_slot_node(snapshot, task, spec) if spec.container.mounts and leaves_files(spec) else None
-    if last is not None and has_data_on(snapshot, task, spec, last):
-        return Location(last.node_id, last.data)
-    for each in anonymous.inherited_by_task(snapshot, task):
+    if last is not None and slot_has_data_on(snapshot, task, spec, last):
+        return DataLocation(last.node_id, last.data)
+    for each in anonymous.anonymous_volumes_inherited_by(snapshot, task):
         if each.volume.taken_by or not spec.container.mounts:
-            return Location(each.node_id, each, 0.0)
-    return None if last is None else Location(last.node_id, last.data, 0.0)
+            return DataLocation(each.node_id, each, 0.0)
+    return None if last is None else DataLocation(last.node_id, last.data, 0.0)

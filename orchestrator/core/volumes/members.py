@@ -17,10 +17,16 @@ from swarm.specs.storage.writers import written_volumes
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import Service, ServiceSpec, Volume
 
-from orchestrator.core.queries.quorums import all_quorums, has_majority, members_of, peers_of, services_of
+from orchestrator.core.queries.quorums import (
+    all_quorums,
+    has_majority,
+    members_of_quorum,
+    services_of_quorum,
+    services_replicating_data_of,
+)
 from orchestrator.core.queries.roles import earlier_role_of
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.homes import slots_of, users_of
+from orchestrator.core.volumes.primary_nodes import services_using_volume, slots_with_own_volumes
 
 
 class MemberSlot(NamedTuple):
@@ -31,13 +37,13 @@ class MemberSlot(NamedTuple):
     slot: int
 
 
-def group_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
+def cluster_members_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
     """The services that form a cluster with `spec`, including it, sorted by name. Empty if it is in no cluster.
 
     The label `swarm.quorum` decides. Without it, the cluster is guessed from the specs. A guess may change advice or a
     forecast, but never the choice of a node."""
     if quorum := quorum_of(spec):
-        return [each.spec for each in services_of(snapshot, quorum)]
+        return [each.spec for each in services_of_quorum(snapshot, quorum)]
     named = partial(snapshot.services.with_host_name, spec.labels.get(STACK_LABEL, ""))
     return lookalikes(spec, lambda name: (each.spec for each in named(name) if not each.removing))
 
@@ -45,46 +51,48 @@ def group_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
 def quorum_using(snapshot: Snapshot, volume: Volume) -> Quorum | None:
     """The quorum (`swarm.quorum`) of the service that writes to the volume. None unless it has several members."""
     quorums = (quorum_of(service.spec) for service, _ in _slots_writing_to(snapshot, volume))
-    return next((each for each in quorums if each and len(members_of(snapshot, each)) > 1), None)
+    return next((each for each in quorums if each and len(members_of_quorum(snapshot, each)) > 1), None)
 
 
 def why_quorum_needs_volume(snapshot: Snapshot, volume: Volume) -> str:
     """Warns that a quorum without a majority may need the volume to regain one. Empty for other volumes."""
     quorum = quorum_using(snapshot, volume)
-    if quorum is None or has_majority(members_of(snapshot, quorum)):
+    if quorum is None or has_majority(members_of_quorum(snapshot, quorum)):
         return ""
     return f"the quorum {quorum.name} has no majority, and may never regain it without the volume {volume.spec.name}"
 
 
-def volumes_of(snapshot: Snapshot, quorum: Quorum) -> set[str]:
+def volumes_written_by_quorum(snapshot: Snapshot, quorum: Quorum) -> set[str]:
     """The names of the volumes that the quorum's members write to."""
     return {
-        name for each in members_of(snapshot, quorum) for name in _written_volume_names(each.service.spec, each.slot)
+        name
+        for each in members_of_quorum(snapshot, quorum)
+        for name in _written_volume_names(each.service.spec, each.slot)
     }
 
 
 def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
-    return {quorum: volumes_of(snapshot, quorum) for quorum in all_quorums(snapshot)}
+    return {quorum: volumes_written_by_quorum(snapshot, quorum) for quorum in all_quorums(snapshot)}
 
 
-def member_using(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
+def cluster_member_using(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
     """The slot that writes to the volume, if it is a cluster's member that should stay apart from the others."""
     for service, slot in _slots_writing_to(snapshot, volume):
         if cluster := earlier_role_of(snapshot, service).cluster:
             return MemberSlot(cluster, service.spec.name, slot)
-        if peers := peers_of(snapshot, service):
+        if peers := services_replicating_data_of(snapshot, service):
             return MemberSlot(peers[0].spec.name, service.spec.name, slot)
     return None
 
 
-def may_be_member(snapshot: Snapshot, volume: Volume) -> bool:
+def may_belong_to_cluster_member(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether a service that writes to the volume is a cluster's member, by its label `swarm.quorum` or by a guess."""
-    return any(group_of(snapshot, service.spec) for service, _ in _slots_writing_to(snapshot, volume))
+    return any(cluster_members_of(snapshot, service.spec) for service, _ in _slots_writing_to(snapshot, volume))
 
 
 def _slots_writing_to(snapshot: Snapshot, volume: Volume) -> Iterator[tuple[Service, int]]:
-    for service in users_of(snapshot, volume):
-        slots = slots_of(snapshot, service)
+    for service in services_using_volume(snapshot, volume):
+        slots = slots_with_own_volumes(snapshot, service)
         yield from ((service, slot) for slot in slots if volume.spec.name in _written_volume_names(service.spec, slot))
 
 

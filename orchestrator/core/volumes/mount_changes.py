@@ -24,7 +24,7 @@ def check_declared_options(snapshot: Snapshot, new: ServiceSpec, old: ServiceSpe
             )
 
 
-def check_kept_options(old: ServiceSpec, new: ServiceSpec) -> None:
+def check_volume_options_kept(old: ServiceSpec, new: ServiceSpec) -> None:
     """Raises InvalidArgument if a mount loses the options of its volume. Tasks on other nodes would get an empty one."""
     if name := next(_volumes_losing_options(old, new), ""):
         raise InvalidArgument(
@@ -33,7 +33,7 @@ def check_kept_options(old: ServiceSpec, new: ServiceSpec) -> None:
         )
 
 
-def mount_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
+def mount_change_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
     """Warns if an update or rollback of one service drops a volume or changes its options."""
     yield from unmounted_warnings(left_mounts([old], [new]))
     kept = {mount.source: mount.volume.spec for mount in volume_mounts(new.task)}

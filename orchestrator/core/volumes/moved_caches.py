@@ -9,18 +9,20 @@ from swarm.v1.types_pb2 import Volume
 from orchestrator.core.queries.roles import is_cache_volume
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import has_run
-from orchestrator.core.volumes.homes import is_lost, users_of
+from orchestrator.core.volumes.primary_nodes import is_primary_lost, services_using_volume
 
 
 def release_lost_cache(snapshot: Snapshot, volume: Volume) -> list[Change]:
     """The change that clears the lost primary node of a cache volume, so that its tasks start empty. Empty for others.
 
     A task must have run with the volume, because an open port may be the only sign that its service is a database."""
-    if not volume.home.node_id or volume.HasField("namesake") or not is_lost(snapshot, volume):
+    if not volume.home.node_id or volume.HasField("namesake") or not is_primary_lost(snapshot, volume):
         return []
     released = copy_of(volume)
     released.ClearField("home")
     changes: list[Change] = [Update(released)]
-    tasks = (task for service in users_of(snapshot, volume) for task in snapshot.tasks.of_service(service.id))
+    tasks = (
+        task for service in services_using_volume(snapshot, volume) for task in snapshot.tasks.of_service(service.id)
+    )
     is_cache = is_cache_volume(snapshot.with_changes(changes), volume.spec.name)
     return changes if is_cache and any(map(has_run, tasks)) else []

@@ -15,14 +15,14 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, SlotData, UsedVolume,
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.volumes.contents import contents_reported_by
 from orchestrator.core.volumes.departures import moving_volume
-from orchestrator.core.volumes.groups import Group, GroupedVolume, groups_of, reports_no_volume
-from orchestrator.core.volumes.homes import set_primary
-from orchestrator.core.volumes.slot_data import with_data
-from orchestrator.core.volumes.users import Users
+from orchestrator.core.volumes.groups import GroupedVolume, MoveGroup, move_groups_of, reports_no_volume
+from orchestrator.core.volumes.primary_nodes import set_primary
+from orchestrator.core.volumes.slot_data import with_slot_data
+from orchestrator.core.volumes.users import VolumeSlotIndex
 
 
 def begin_group_move(
-    snapshot: Snapshot, users: Users, group: Group, node_id: str, now: float, *, ids: IdSource
+    snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGroup, node_id: str, now: float, *, ids: IdSource
 ) -> Iterator[Volume]:
     """Yields the `Volume` objects to store so that the group's volumes begin to move to that node."""
     for member in group.members:
@@ -33,14 +33,14 @@ def begin_group_move(
             volume = _new_volume_object(users, group, member, ids())
         if not volume.home.node_id:
             set_primary(snapshot, volume, group.node.id, now, keeps_own=True)
-        give_up_move(volume.home)
+        cancel_move(volume.home)
         volume.home.next_node_id = node_id
         if volume.HasField("namesake"):
             volume.namesake.source_node_id = group.node.id
         yield volume
 
 
-def _new_volume_object(users: Users, group: Group, member: GroupedVolume, id_: str) -> Volume:
+def _new_volume_object(users: VolumeSlotIndex, group: MoveGroup, member: GroupedVolume, id_: str) -> Volume:
     labels = users.labels(member.name)
     volume = Volume(id=id_, spec=VolumeSpec(name=member.name, driver=DRIVER, labels=labels), model=VolumeSpec())
     if member.is_namesake:
@@ -53,15 +53,15 @@ def _new_volume_object(users: Users, group: Group, member: GroupedVolume, id_: s
     return volume
 
 
-def give_up_move(home: VolumeHome) -> None:
+def cancel_move(home: VolumeHome) -> None:
     home.next_node_id, home.rate, home.for_drain = "", 0, False
     home.ClearField("leaving_since")
 
 
-def give_up_moves(snapshot: Snapshot, group: Group) -> Iterator[Change]:
+def cancel_group_moves(snapshot: Snapshot, group: MoveGroup) -> Iterator[Change]:
     """Cancels the moves of the group's volumes, so that they stay on their node."""
     for volume in map(copy_of, filter(None, (moving_volume(snapshot, name, group.node) for name in group.names))):
-        give_up_move(volume.home)
+        cancel_move(volume.home)
         yield Update(volume)
 
 
@@ -75,7 +75,7 @@ def finish_namesake_move(snapshot: Snapshot, volume: Volume) -> list[Change]:
         return removal
     if volume.home.next_node_id:  # a move ends by the rule that begins it, or it would begin again
         is_needed = not reports_no_volume(node, volume.spec.name) or any(
-            groups_of(snapshot, Users(snapshot), node, [volume.spec.name])
+            move_groups_of(snapshot, VolumeSlotIndex(snapshot), node, [volume.spec.name])
         )
         return [] if is_needed else removal
     if volume.home.keeps_own or reports_no_volume(node, volume.spec.name):  # it has not moved, or a user has removed it
@@ -84,7 +84,7 @@ def finish_namesake_move(snapshot: Snapshot, volume: Volume) -> list[Change]:
         return []
     entry = SlotData(slot=namesake.slot, kind=SlotData.KIND_VOLUME, name=volume.spec.name, node_id=node.id)
     services = filter(None, map(snapshot.services.by_name, namesake.services))
-    return [*removal, *(Update(with_data(snapshot, service, [entry])) for service in services)]
+    return [*removal, *(Update(with_slot_data(snapshot, service, [entry])) for service in services)]
 
 
 def _is_source_unaware_of_move(snapshot: Snapshot, volume: Volume) -> bool:

@@ -1,7 +1,7 @@
 """Lists what would be lost with a node: its volumes, used or not, and the host directories with the data of slots.
 
 The forecast of a host's loss names all of this data. A node may not leave the swarm while some of it has no copy or
-backup (`data_only_on`). This builds on `departures`, so a node may leave if its drain has left no data behind.
+backup (`data_existing_only_on`). This builds on `drain_outcomes`, so a node may leave if its drain has left no data behind.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,12 +15,12 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Volume
 
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.contents import Candidate, candidates, contents_on_node
-from orchestrator.core.volumes.departures import MEANT_TO_STAY, departures
+from orchestrator.core.volumes.contents import VolumeContents, contents_on_node, known_contents
+from orchestrator.core.volumes.departures import MEANT_TO_STAY, drain_outcomes
 from orchestrator.core.volumes.groups import MOVES, Cause
-from orchestrator.core.volumes.homes import copies_of, is_missing_on_primary
+from orchestrator.core.volumes.primary_nodes import copies_of, is_missing_on_primary
 from orchestrator.core.volumes.slots import has_no_files
-from orchestrator.core.volumes.usage import services_using
+from orchestrator.core.volumes.usage import service_names_by_volume
 
 UNREPORTED = "(unreported)"  # stands for the volumes that did not fit into the node's report
 
@@ -75,7 +75,7 @@ def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
     return [found[name] for name in sorted(found)]
 
 
-def data_only_on(snapshot: Snapshot, node: Node) -> list[NodeData]:
+def data_existing_only_on(snapshot: Snapshot, node: Node) -> list[NodeData]:
     """The data that keeps the node from leaving the swarm, because no copy or backup would survive it."""
     return [each for each in data_of_node(snapshot, node) if each.is_only_here]
 
@@ -90,8 +90,8 @@ def describe_data(found: Sequence[NodeData]) -> str:
 
 
 def _volumes_and_directories(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
-    found = departures(snapshot, node)
-    using = services_using(snapshot) if any(each.cause == control.STAY_CAUSE_GLOBAL for each in found) else {}
+    found = drain_outcomes(snapshot, node)
+    using = service_names_by_volume(snapshot) if any(each.cause == control.STAY_CAUSE_GLOBAL for each in found) else {}
     for each in found:
         if each.cause == control.STAY_CAUSE_MISSING or has_no_files(snapshot, node, each.name):
             continue
@@ -106,7 +106,7 @@ def _volumes_and_directories(snapshot: Snapshot, node: Node) -> Iterator[NodeDat
 
 def _are_all_writes_on_another_node(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether another node's volume has all writes of this node's, as after a move, or after its host has rejoined."""
-    found = candidates(snapshot, name, also=node.id)
+    found = known_contents(snapshot, name, also=node.id)
     own = contents_on_node(found, node.id, own=True)
     if own is None or not (own.contents.version.branches or own.contents.volume_id):
         return False
@@ -114,7 +114,7 @@ def _are_all_writes_on_another_node(snapshot: Snapshot, name: str, node: Node) -
     return any(compare(each.contents, own.contents) is Relation.OLDER for each in others)
 
 
-def _is_on_another_node(contents: Candidate, node: Node) -> bool:
+def _is_on_another_node(contents: VolumeContents, node: Node) -> bool:
     return contents.node_id not in ("", node.id) and not contents.is_empty
 
 
@@ -134,7 +134,7 @@ def _last_remains_of_lost_volumes(snapshot: Snapshot, node: Node) -> Iterator[No
         if volume.home.node_id and (
             volume.home.node_id not in snapshot.nodes or is_missing_on_primary(snapshot, volume)
         ):
-            found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
+            found = [each for each in known_contents(snapshot, volume.spec.name) if not each.is_empty]
             counted = (each for each in found if each.is_own or volume.spec.copies.count)  # not a part of a move
             is_last = all(each.node_id in ("", node.id) for each in counted)
             if (

@@ -17,11 +17,11 @@ from swarm.specs.storage.patterns import matches, precision
 from swarm.specs.storage.volumes import DRIVER, asks_to_spread, binds, check_volume_spec
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_READY, Volume, VolumeSpec
 
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
-from orchestrator.core.volumes.contents import candidates, nodes_never_given_volume
-from orchestrator.core.volumes.single_writers import check_declaration
-from orchestrator.core.volumes.users import RELEASED, Users
+from orchestrator.core.volumes.contents import known_contents, nodes_never_given_volume
+from orchestrator.core.volumes.single_writers import check_single_writer_label
+from orchestrator.core.volumes.users import RELEASED, VolumeSlotIndex
 
 MAX_CHANGED = 100  # volumes in one round; their changes start the next one
 
@@ -29,7 +29,7 @@ MAX_CHANGED = 100  # volumes in one round; their changes start the next one
 def pattern_for(snapshot: Snapshot, name: str) -> VolumeSpec | None:
     """The most precise pattern that matches the volume's name. Both must belong to the same team, or to none."""
     found = [each.spec for each in snapshot.table(kinds.VOLUME_PATTERN) if matches(each.spec.name, name)]
-    if not found or is_superseded_volume(name) or owner_of_anonymous(name) or clone_owning(snapshot, name):
+    if not found or is_superseded_volume(name) or owner_of_anonymous(name) or find_owning_clone(snapshot, name):
         return None
     team = snapshot.teams.owner_of(name)
     own = (each for each in found if snapshot.teams.owner_of(each.name) == team)
@@ -44,7 +44,7 @@ def follows_pattern(volume: Volume) -> bool:
 
 def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change]:
     """Declares the volumes that match a pattern, and updates those whose pattern has changed."""
-    users, changes = Users(snapshot), list[Change]()
+    users, changes = VolumeSlotIndex(snapshot), list[Change]()
     for name, pattern in _volumes_lacking_pattern_settings(snapshot):
         stored = snapshot.volumes.by_name(name)
         if not (stored and stored.home.node_id) and not _is_used_on_one_node_only(snapshot, users, name):
@@ -56,7 +56,7 @@ def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change
         volume = _with_pattern_settings(stored or Volume(spec=VolumeSpec(name=name, driver=DRIVER)), pattern)
         with suppress(FailedPrecondition, InUse, InvalidArgument, NotFound):  # a user could not declare that either
             check_volume_spec(volume.spec)
-            check_declaration(snapshot, volume.spec)
+            check_single_writer_label(snapshot, volume.spec)
             volume.id = volume.id or new_id()
             changes.append(Update(volume) if stored else Create(volume))
         if len(changes) == MAX_CHANGED:
@@ -78,9 +78,9 @@ def _volumes_lacking_pattern_settings(snapshot: Snapshot) -> Iterator[tuple[str,
             yield name, pattern
 
 
-def _is_used_on_one_node_only(snapshot: Snapshot, users: Users, name: str) -> bool:
+def _is_used_on_one_node_only(snapshot: Snapshot, users: VolumeSlotIndex, name: str) -> bool:
     """Whether one node has the files, and no service has or wants a volume of this name on another."""
-    holders = {each.node_id for each in candidates(snapshot, name) if each.is_own and not each.is_empty}
+    holders = {each.node_id for each in known_contents(snapshot, name) if each.is_own and not each.is_empty}
     if len(holders) != 1 or snapshot.volumes.namesakes(name):
         return False
     for each in users.mounts(name):
@@ -92,7 +92,7 @@ def _is_used_on_one_node_only(snapshot: Snapshot, users: Users, name: str) -> bo
 def _is_on_unassigned_worker(snapshot: Snapshot, name: str) -> bool:
     """Whether a worker reports files in the volume, although the managers never assigned the volume to it."""
     workers = {id_ for id_ in nodes_never_given_volume(snapshot, name) if snapshot.nodes[id_].role != NODE_ROLE_MANAGER}
-    return any(each.node_id in workers and not each.is_empty for each in candidates(snapshot, name))
+    return any(each.node_id in workers and not each.is_empty for each in known_contents(snapshot, name))
 
 
 def _with_pattern_settings(volume: Volume, pattern: VolumeSpec) -> Volume:

@@ -5,11 +5,11 @@ from swarm.v1.types_pb2 import Volume
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
-    candidates,
     contents_on_node,
+    known_contents,
 )
-from orchestrator.core.volumes.homes import (
-    note_rewind,
+from orchestrator.core.volumes.primary_nodes import (
+    record_rewind,
     set_primary,
 )
 
@@ -19,7 +19,7 @@ def apply_promotion(snapshot: Snapshot, volume: Volume, now: float) -> None:
 
     Nothing happens while the chosen node is down."""
     primary = volume.home
-    found = candidates(snapshot, volume.spec.name, also=primary.promoted_node_id)
+    found = known_contents(snapshot, volume.spec.name, also=primary.promoted_node_id)
     node_id, chosen = (
         primary.promoted_node_id,
         contents_on_node(found, primary.promoted_node_id, own=primary.promoted_own),
@@ -33,4 +33,4 @@ def apply_promotion(snapshot: Snapshot, volume: Volume, now: float) -> None:
         is_earlier = 0 < chosen.contents.generation < primary.generation  # a move or a failover left it behind
         set_primary(snapshot, volume, node_id, now, at, keeps_own=chosen.is_own, given_up=found)
         if is_earlier and chosen.used is not None:
-            note_rewind(volume, chosen.used.used_at)
+            record_rewind(volume, chosen.used.used_at)

@@ -14,7 +14,7 @@ from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.dependents import warn_of_dependents
-from orchestrator.core.volumes.node_data import NodeData, data_only_on, describe_data
+from orchestrator.core.volumes.node_data import NodeData, data_existing_only_on, describe_data
 
 _NEVER_MOVES = (
     control.STAY_CAUSE_DIRECTORY,
@@ -24,29 +24,29 @@ _NEVER_MOVES = (
 )
 
 
-def why_not_leave(snapshot: Snapshot, node: Node, empty: Collection[str] = ()) -> str:
+def why_node_cannot_leave(snapshot: Snapshot, node: Node, empty: Collection[str] = ()) -> str:
     """Why the node must not leave: it has data that no other node has.
 
     `empty`: the volumes that have no files now, although tasks use them."""
     return _describe_data_at_risk(
-        snapshot, node, [each for each in data_only_on(snapshot, node) if each.name not in empty]
+        snapshot, node, [each for each in data_existing_only_on(snapshot, node) if each.name not in empty]
     )
 
 
 def why_node_cannot_be_removed(snapshot: Snapshot, node: Node) -> str:
-    refusal = why_not_leave(snapshot, node)
+    refusal = why_node_cannot_leave(snapshot, node)
     return refusal and f"{refusal}. To remove it without this data, use --force"
 
 
-def why_not_replace(snapshot: Snapshot, node: Node) -> str:
+def why_node_cannot_be_replaced(snapshot: Snapshot, node: Node) -> str:
     """Why the node cannot be replaced without losing data, or "".
 
     The replacement drains a node that is up, so only data that a drain can never move prevents it."""
     if node.status.state != NODE_STATE_DOWN:
         return _describe_data_at_risk(
-            snapshot, node, [each for each in data_only_on(snapshot, node) if each.cause in _NEVER_MOVES]
+            snapshot, node, [each for each in data_existing_only_on(snapshot, node) if each.cause in _NEVER_MOVES]
         )
-    refusal = why_not_leave(snapshot, node)
+    refusal = why_node_cannot_leave(snapshot, node)
     return refusal and f"{refusal}. If its host is lost, `{swarmctl('status')}` says how to continue without this data"
 
 

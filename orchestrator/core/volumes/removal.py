@@ -11,21 +11,21 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import (
-    candidates,
     conflicting_contents,
     contents_on_node,
+    known_contents,
     may_conflict,
 )
-from orchestrator.core.volumes.usage import services_using, tasks_using
+from orchestrator.core.volumes.usage import service_names_by_volume, tasks_by_node_and_volume
 
 
-def check_idle(snapshot: Snapshot, node: types.Node, name: str, other_way: str = "") -> None:
+def check_volume_unused(snapshot: Snapshot, node: types.Node, name: str, other_way: str = "") -> None:
     """Raises InUse if a task on the node uses the volume. Ignores stopping tasks, because the agent waits for them.
 
     `other_way` is appended to the error message."""
     tasks = [
         task
-        for task in tasks_using(snapshot, node.id).get((node.id, name), ())
+        for task in tasks_by_node_and_volume(snapshot, node.id).get((node.id, name), ())
         if task.status.state != types.TASK_STATE_PENDING  # a task of a global service has its node while it waits
         and is_wanted(task)
         and task.service_id in snapshot.services
@@ -38,14 +38,14 @@ def check_idle(snapshot: Snapshot, node: types.Node, name: str, other_way: str =
         )
 
 
-def volume_users(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> VolumeUsers:
+def volumes_protected_from_removal(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> VolumeUsers:
     """Says which of a node's volumes Docker's clients must not remove.
 
     These are the volumes that services use, and those with writes that another node's volume or copy lacks."""
-    response, services = VolumeUsers(), services_using(snapshot)
+    response, services = VolumeUsers(), service_names_by_volume(snapshot)
     for name in dict.fromkeys(names):
         response.uses.extend(VolumeUsers.Use(volume=name, service=each) for each in sorted(services.get(name, ())))
-        found = candidates(snapshot, name, also=node_id) if may_conflict(snapshot, name, node_id) else []
+        found = known_contents(snapshot, name, also=node_id) if may_conflict(snapshot, name, node_id) else []
         own = contents_on_node(found, node_id, own=True)
         if own is not None and any(
             conflicting_contents(each.contents, [own]) for each in found if each.node is not None

@@ -18,21 +18,21 @@ from swarm.v1.types_pb2 import Node, RemovedHome, Service, SlotData, Volume, Vol
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.volumes.contents import (
-    Candidate,
-    candidates,
+    VolumeContents,
     contents_on_node,
-    is_current,
+    is_up_to_date,
+    known_contents,
     nodes_never_given_volume,
 )
-from orchestrator.core.volumes.homes import set_primary, users_of
-from orchestrator.core.volumes.slot_data import data_of_service, released_entry, with_data
+from orchestrator.core.volumes.primary_nodes import services_using_volume, set_primary
+from orchestrator.core.volumes.slot_data import data_of_service, entry_to_start_empty, with_slot_data
 from orchestrator.core.volumes.slots import has_no_files, nodes_last_using_volume
-from orchestrator.core.volumes.stranded import has_one_place
+from orchestrator.core.volumes.stranded import do_all_tasks_share_files
 from orchestrator.core.volumes.usage import mounts_volume
-from orchestrator.core.volumes.users import Users
+from orchestrator.core.volumes.users import VolumeSlotIndex
 
 
-def remember_data(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
+def record_data_of_removed_node(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
     """The changes that record which volumes and directories a node had. Commit them with the node's removal."""
     volumes = list(_record_volumes(snapshot, node, now))
     after = snapshot.with_changes(volumes) if volumes else snapshot
@@ -42,11 +42,11 @@ def remember_data(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
 
 def _record_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Change]:
     primary_here = {
-        volume.spec.name for volume in snapshot.volumes.with_primary(node.id) if not volume.HasField("namesake")
+        volume.spec.name for volume in snapshot.volumes.with_primary_node(node.id) if not volume.HasField("namesake")
     }
-    users = Users(snapshot)
+    users = VolumeSlotIndex(snapshot)
     for name in sorted(primary_here | {used.name for used in node.description.used_volumes}):
-        volume, found = copy_of(volume_named(snapshot, name)), candidates(snapshot, name)
+        volume, found = copy_of(volume_named(snapshot, name)), known_contents(snapshot, name)
         own = contents_on_node(found, node.id, own=True)
         if name not in primary_here:
             if volume.home.node_id or own is None or not _would_files_be_missed(snapshot, volume, node, own, found):
@@ -55,7 +55,7 @@ def _record_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Chan
         removed = RemovedHome(hostname=node.description.hostname, contents=own.contents if own else None)
         volume.home.removed.CopyFrom(removed)
         if has_no_files(snapshot, node, name) and all(each.is_empty for each in found):
-            forget_primary(volume)
+            clear_primary(volume)
         if volume.id:
             yield Update(volume)
         else:
@@ -66,11 +66,11 @@ def _record_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Chan
 
 
 def _would_files_be_missed(
-    snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, found: list[Candidate]
+    snapshot: Snapshot, volume: Volume, node: Node, own: VolumeContents, found: list[VolumeContents]
 ) -> bool:
     """Whether the removed node has the files that every task with this volume needs, also tasks of future services."""
-    name, users = volume.spec.name, list(users_of(snapshot, volume))
-    if has_no_files(snapshot, node, name) or not has_one_place(snapshot, volume):
+    name, users = volume.spec.name, list(services_using_volume(snapshot, volume))
+    if has_no_files(snapshot, node, name) or not do_all_tasks_share_files(snapshot, volume):
         return False
     if is_superseded_volume(name) and not any(mounts_volume(each.spec.task, name) for each in users):
         return False  # a drain leaves it, and no task will wait for it
@@ -78,11 +78,13 @@ def _would_files_be_missed(
     used_on = {id_ for service in users for id_ in nodes_last_using_volume(snapshot, service, name)}
     if own.is_standalone:  # a user may have restored it there
         return not others and used_on <= {node.id} and node.id not in nodes_never_given_volume(snapshot, name)
-    is_newest = is_current(own, found) and any(versions.conflicts_with(each.contents, own.contents) for each in others)
+    is_newest = is_up_to_date(own, found) and any(
+        versions.conflicts_with(each.contents, own.contents) for each in others
+    )
     return is_newest or used_on == {node.id} or not (used_on or others)
 
 
-def forget_primary(volume: Volume) -> None:
+def clear_primary(volume: Volume) -> None:
     """Clears the volume's primary node, so that the next task may start on any node. Changes `volume`."""
     generation, lost = volume.home.generation, volume.home.removed.contents.version.term
     terms = versions.latest((*volume.home.supersedes, lost))
@@ -101,11 +103,11 @@ def _record_slot_data(snapshot: Snapshot, service: Service, node: Node) -> Itera
         if each.node_id != node.id or (is_volume and volume_named(snapshot, each.name).home.node_id):
             continue
         each.hostname = hostname
-        entries.append(released_entry(each) if is_volume and has_no_files(snapshot, node, each.name) else each)
+        entries.append(entry_to_start_empty(each) if is_volume and has_no_files(snapshot, node, each.name) else each)
     for volume in snapshot.volumes.namesakes_of(service.spec.name):
         if volume.home.node_id == node.id:  # it may have arrived there, and no task has shown that yet
             entries.append(
                 SlotData(slot=volume.namesake.slot, name=volume.spec.name, node_id=node.id, hostname=hostname)
             )
     if entries:
-        yield Update(with_data(snapshot, service, entries))
+        yield Update(with_slot_data(snapshot, service, entries))

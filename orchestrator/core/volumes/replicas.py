@@ -7,7 +7,12 @@ from collections.abc import Iterable
 
 from swarm.v1.types_pb2 import Node, Service, Task
 
-from orchestrator.core.queries.replica_volumes import Sharing, exclusive_volumes, has_several_tasks, sharing_of
+from orchestrator.core.queries.replica_volumes import (
+    VolumeSharing,
+    exclusive_volumes,
+    has_several_tasks,
+    volume_sharing_of,
+)
 from orchestrator.core.queries.roles import is_database
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
@@ -24,10 +29,10 @@ def must_replicas_share_node(snapshot: Snapshot, service: Service) -> bool:
     exception is a service that a swarm upgrade has recorded as a database."""
     if not has_several_tasks(service):
         return False
-    sharing = sharing_of(snapshot, service)
-    if sharing is Sharing.UNDECLARED:
+    sharing = volume_sharing_of(snapshot, service)
+    if sharing is VolumeSharing.UNDECLARED:
         return bool(volumes_written_by(snapshot, service)) and not is_database(snapshot, service)
-    return sharing is Sharing.SHARED
+    return sharing is VolumeSharing.SHARED
 
 
 def volumes_written_by(snapshot: Snapshot, service: Service) -> set[str]:
@@ -35,7 +40,7 @@ def volumes_written_by(snapshot: Snapshot, service: Service) -> set[str]:
     return {name for task in snapshot.tasks.of_service(service.id) for name in task.status.written_volumes}
 
 
-def exclusive_places(snapshot: Snapshot, service: Service) -> set[tuple[int, str]]:
+def nodes_of_database_replicas(snapshot: Snapshot, service: Service) -> set[tuple[int, str]]:
     """Pairs of a slot and the id of the node with its volume, for a database whose replicas each need their own node."""
     if not (names := exclusive_volumes(snapshot, service)):
         return set()
@@ -52,7 +57,7 @@ def why_volume_is_taken(snapshot: Snapshot, task: Task, node: Node) -> Waiting |
     service = snapshot.services.get(task.service_id)
     if service is None or not (names := exclusive_volumes(snapshot, service)):
         return None
-    owners = {slot for slot, node_id in exclusive_places(snapshot, service) if node_id == node.id}
+    owners = {slot for slot, node_id in nodes_of_database_replicas(snapshot, service) if node_id == node.id}
     others = set() if task.slot in owners else owners
     running = (
         each for each in snapshot.tasks.on_node(node.id) if each.service_id == service.id and holds_node_resources(each)
@@ -74,7 +79,7 @@ def nodes_with_files(snapshot: Snapshot, service: Service, names: set[str]) -> s
     return found or {node_id for node_id in awaited if node_id not in snapshot.nodes}
 
 
-def nodes_in_use(snapshot: Snapshot, service_id: str, revision_ids: Iterable[str]) -> set[str]:
+def nodes_with_live_tasks(snapshot: Snapshot, service_id: str, revision_ids: Iterable[str]) -> set[str]:
     """The ids of the nodes with live tasks of these revisions. They may not have reported their volumes yet."""
     wanted = set(revision_ids)
     tasks = filter(is_live, snapshot.tasks.of_service(service_id))

@@ -1,7 +1,7 @@
 """Says whether a node has the resources, ports and devices for the tasks that would move there. Pure.
 
 A task that moves with its volumes stops before its successor gets a node. So the scheduler does not count it on its
-target, and several moves could rely on the same free resources. `arrivals` lists these tasks. `scheduler.move_room`
+target, and several moves could rely on the same free resources. `incoming_slots` lists these tasks. `scheduler.move_room`
 reserves their resources, so that other tasks do not take them.
 """
 
@@ -13,23 +13,28 @@ from typing import NamedTuple
 
 from swarm.v1.types_pb2 import Node, Task, VolumeHome
 
-from orchestrator.core.queries.claims import last_placed
-from orchestrator.core.queries.node_filters import Demand, Refusals, explain_one, full_demand
+from orchestrator.core.queries.claims import last_placed_task
+from orchestrator.core.queries.node_filters import (
+    NodeRequirements,
+    Refusals,
+    all_node_requirements,
+    explain_unsuitable_node,
+)
 from orchestrator.core.queries.pods import pod_revision_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.tallies import NodeTally, tally_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import holds_node_resources, is_live, is_wanted
-from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.primary_nodes import volumes_with_primary
 from orchestrator.core.volumes.slot_data import placeholder_task, tasks_of_slot
-from orchestrator.core.volumes.users import Owner, User, Users
+from orchestrator.core.volumes.users import Owner, VolumeSlot, VolumeSlotIndex
 
 
-class Need(NamedTuple):
+class SlotRequirements(NamedTuple):
     """The resources and placement that the next task of a slot needs, together with its sidecars."""
 
     task: Task  # the slot's newest
-    demand: Demand
+    demand: NodeRequirements
 
     @property
     def owner(self) -> Owner:
@@ -37,73 +42,77 @@ class Need(NamedTuple):
         return self.task.service_id, self.task.slot
 
 
-class Arrival(NamedTuple):
+class IncomingSlot(NamedTuple):
     """A slot that follows its volumes to a node."""
 
     node_id: str
-    need: Need
+    need: SlotRequirements
     has_stopped: bool  # its task no longer runs on the old node, or is stopping
     has_data: bool = False  # the volumes are there, so the scheduler can place its task
 
 
-def needs_of_tasks(snapshot: Snapshot, tasks: Iterable[Task]) -> list[Need]:
+def requirements_of_tasks(snapshot: Snapshot, tasks: Iterable[Task]) -> list[SlotRequirements]:
     pods = ((task, pod_revision_of(snapshot, task)) for task in tasks)
-    return [Need(task, full_demand(snapshot, task.service_id, pod.spec.task)) for task, pod in pods if pod]
+    return [
+        SlotRequirements(task, all_node_requirements(snapshot, task.service_id, pod.spec.task))
+        for task, pod in pods
+        if pod
+    ]
 
 
-def needs_of(snapshot: Snapshot, users: Iterable[User]) -> list[Need]:
+def requirements_of_slots(snapshot: Snapshot, users: Iterable[VolumeSlot]) -> list[SlotRequirements]:
     """What the slots among `users` require of a node. It skips the slots without a task, as in a stopped service."""
     newest = []
     for service_id, slot in sorted({user.owner for user in users if user.is_kept}):
         tasks = tasks_of_slot(snapshot, placeholder_task(snapshot.services[service_id], slot))
         newest += [task for task in tasks if is_wanted(task)][-1:]
-    return needs_of_tasks(snapshot, newest)
+    return requirements_of_tasks(snapshot, newest)
 
 
-def stops_tasks(home: VolumeHome) -> bool:
+def is_move_stopping_tasks(home: VolumeHome) -> bool:
     """Whether a move has begun to stop the volume's tasks."""
     return home.HasField("leaving_since") or bool(home.stopping_first)
 
 
-def arrivals(snapshot: Snapshot, users: Users) -> list[Arrival]:
+def incoming_slots(snapshot: Snapshot, users: VolumeSlotIndex) -> list[IncomingSlot]:
     """The slots that are following their volumes to another node.
 
     Their volumes are still moving, or have arrived while their tasks have no node yet."""
-    found: dict[tuple[str, Owner], Arrival] = {}
+    found: dict[tuple[str, Owner], IncomingSlot] = {}
     moving = (volume for volume in snapshot.volumes if volume.home.next_node_id)
-    for volume in sorted(moving, key=lambda each: (stops_tasks(each.home), each.id)):
+    for volume in sorted(moving, key=lambda each: (is_move_stopping_tasks(each.home), each.id)):
         home = volume.home
-        for need in needs_of(
+        for need in requirements_of_slots(
             snapshot, (user for user in users.slots_of_volume(volume.spec.name) if user.node_id == home.node_id)
         ):
-            found[home.next_node_id, need.owner] = Arrival(home.next_node_id, need, stops_tasks(home))
+            found[home.next_node_id, need.owner] = IncomingSlot(home.next_node_id, need, is_move_stopping_tasks(home))
     found |= {(each.node_id, each.need.owner): each for each in _incoming_slots_awaiting_placement(snapshot)}
     return [found[key] for key in sorted(found)]
 
 
-def _incoming_slots_awaiting_placement(snapshot: Snapshot) -> Iterator[Arrival]:
+def _incoming_slots_awaiting_placement(snapshot: Snapshot) -> Iterator[IncomingSlot]:
     for task in snapshot.tasks.unplaced():
-        last = last_placed(snapshot, task) if task.slot and not task.partner_id and is_live(task) else None
+        last = last_placed_task(snapshot, task) if task.slot and not task.partner_id and is_live(task) else None
         if last is None or holds_node_resources(last) or (pod := pod_revision_of(snapshot, task)) is None:
             continue
         homes = {each.home.node_id for each in volumes_with_primary(snapshot, pod.spec.task, pod.spec.name, task.slot)}
         for node_id in homes - {"", last.node_id}:
-            (need,) = needs_of_tasks(snapshot, [task])
-            yield Arrival(node_id, need, has_stopped=True, has_data=True)
+            (need,) = requirements_of_tasks(snapshot, [task])
+            yield IncomingSlot(node_id, need, has_stopped=True, has_data=True)
 
 
-class Rooms:
+class FreeResources:
     """The free resources of each node, less those of the tasks that are moving there with their volumes.
 
     Use one instance for one decision, and add the moves that it plans. With `only_stopped`, moves whose tasks still run
     on the old node reserve nothing."""
 
-    def __init__(self, snapshot: Snapshot, users: Users, *, only_stopped: bool = False) -> None:
+    def __init__(self, snapshot: Snapshot, users: VolumeSlotIndex, *, only_stopped: bool = False) -> None:
         self._snapshot, self._users, self._only_stopped = snapshot, users, only_stopped
         self._tallies: dict[str, NodeTally] = {}
         self._counted: set[tuple[str, Owner]] = set()
 
-    def why_full(self, node: Node, needs: Sequence[Need]) -> str:
+    def why_full(self, node: Node, needs: Sequence[SlotRequirements]) -> str:
         """Why the node lacks room for these tasks together. Empty if they fit. The text follows the node's name."""
         if not needs:
             return ""
@@ -113,12 +122,12 @@ class Rooms:
         for need in needs:
             if not self._is_already_reserved(node, need):
                 refusals = Refusals()
-                if reason := need.demand.dynamic_refusal(found, need.task, refusals):
-                    return f'{explain_one(reason, refusals, need.demand)} for service "{need.task.service_name}"'
+                if reason := need.demand.why_node_has_no_room(found, need.task, refusals):
+                    return f'{explain_unsuitable_node(reason, refusals, need.demand)} for service "{need.task.service_name}"'
                 _reserve_resources(found, need)
         return ""
 
-    def reserve(self, node: Node, needs: Iterable[Need]) -> None:
+    def reserve(self, node: Node, needs: Iterable[SlotRequirements]) -> None:
         """Reserves the node's resources for tasks that will move there."""
         for need in needs:
             found = self._resource_use_of(node)
@@ -127,8 +136,10 @@ class Rooms:
                 _reserve_resources(found, need)
 
     @cached_property
-    def _incoming_slots(self) -> list[Arrival]:
-        return [each for each in arrivals(self._snapshot, self._users) if each.has_stopped or not self._only_stopped]
+    def _incoming_slots(self) -> list[IncomingSlot]:
+        return [
+            each for each in incoming_slots(self._snapshot, self._users) if each.has_stopped or not self._only_stopped
+        ]
 
     def _resource_use_of(self, node: Node) -> NodeTally:
         if node.id not in self._tallies:
@@ -136,7 +147,7 @@ class Rooms:
             self.reserve(node, (each.need for each in self._incoming_slots if each.node_id == node.id))
         return self._tallies[node.id]
 
-    def _is_already_reserved(self, node: Node, need: Need) -> bool:
+    def _is_already_reserved(self, node: Node, need: SlotRequirements) -> bool:
         there = (task for task in tasks_of_slot(self._snapshot, need.task) if task.node_id == node.id)
         return (node.id, need.owner) in self._counted or any(map(holds_node_resources, there))
 
@@ -160,7 +171,7 @@ def _copy_tally(found: NodeTally) -> NodeTally:
     )
 
 
-def _reserve_resources(found: NodeTally, need: Need) -> None:
+def _reserve_resources(found: NodeTally, need: SlotRequirements) -> None:
     task, wanted = copy(need.task), need.demand.resources
     task.ClearField("resources")
     task.resources.extend(found.choose(wanted) or ())

@@ -16,15 +16,15 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
 
 from orchestrator.core.queries.volumes import mount_pins_tasks, volume_named
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.homes import others_in_set, report_of, slots_of
-from orchestrator.core.volumes.members import group_of, quorum_using
+from orchestrator.core.volumes.members import cluster_members_of, quorum_using
+from orchestrator.core.volumes.primary_nodes import other_volumes_in_copy_set, slots_with_own_volumes, volume_report_of
 
 
 def _local_data_mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:
     """The mounts of local volumes that are no caches, each with its service, its slot and the volume's name."""
     for service in snapshot.services:
         for mount in () if service.removing else volume_mounts(service.spec.task):
-            for slot in slots_of(snapshot, service):
+            for slot in slots_with_own_volumes(snapshot, service):
                 name = in_slot(mount.source, service.spec.name, slot)
                 if "{{" not in name and mount_pins_tasks(snapshot, mount, volume_named(snapshot, name)):
                     yield service, slot, name, mount
@@ -60,8 +60,8 @@ def volumes_promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume
     If this volume has a lease, its node stops its tasks by itself, so the operator need not confirm that the node is
     off. Then only volumes that also have a lease are included."""
     node = snapshot.nodes.get(volume.home.node_id)
-    others = [each for each in others_in_set(snapshot, volume) if not quorum_using(snapshot, each)]
-    return [each for each in others if report_of(node, each).leased or not report_of(node, volume).leased]
+    others = [each for each in other_volumes_in_copy_set(snapshot, volume) if not quorum_using(snapshot, each)]
+    return [each for each in others if volume_report_of(node, each).leased or not volume_report_of(node, volume).leased]
 
 
 def failover_time(snapshot: Snapshot, volume: Volume) -> float:
@@ -80,7 +80,7 @@ def volumes_with_later_writes(snapshot: Snapshot, name: str, rewind: Rewind) -> 
     to, mounts = seconds_of(rewind.to), list(_local_data_mounts(snapshot))
     own = {(service.id, slot) for service, slot, used, _ in mounts if used == name}
     specs = [snapshot.services[service_id].spec for service_id, _ in own]
-    users = {each.name for spec in specs for each in (spec, *group_of(snapshot, spec))}
+    users = {each.name for spec in specs for each in (spec, *cluster_members_of(snapshot, spec))}
     written = {
         used
         for service, slot, used, mount in mounts

@@ -24,7 +24,7 @@ from orchestrator.core.volumes import anonymous
 type _Entries = dict[str, SetAsideVolume]  # by name
 
 
-class SetAside:
+class RollbackVolumeLister:
     """Computes `Node.set_aside`, the unused anonymous volumes that a node keeps for a rollback. Valid for one snapshot.
 
     The volumes in `mounted` are never listed, because services mount them by name."""
@@ -95,16 +95,16 @@ class _ServiceVolumes:
     @cached_property
     def _names_in_task_statuses(self) -> set[str]:
         tasks = self._snapshot.tasks.of_service(self._service.id)
-        return {each.name for task in tasks for each in anonymous.volumes_with_data(task)}
+        return {each.name for task in tasks for each in anonymous.anonymous_volumes_with_data(task)}
 
     @cached_property
     def _names_in_use(self) -> set[str]:
         tasks = (task for task in self._snapshot.tasks.of_service(self._service.id) if not is_ended(task))
-        return {each.name for task in tasks for each in (*anonymous.volumes_with_data(task), *task.inherited)}
+        return {each.name for task in tasks for each in (*anonymous.anonymous_volumes_with_data(task), *task.inherited)}
 
     @cached_property
     def _names_not_inherited(self) -> set[str]:
-        return set(anonymous.names_not_inherited(self._snapshot, self._service))
+        return set(anonymous.volume_names_not_inherited(self._snapshot, self._service))
 
     @cached_property
     def _entries_by_node(self) -> Mapping[str, _Entries]:
@@ -122,7 +122,7 @@ class _ServiceVolumes:
                     entry = SetAsideVolume(volume=volume, task_index=index, revision_id=task.revision_id)
                     if task is holder:
                         entry.service_name, entry.removed_index = service.spec.name, snapshot.index
-                        passes_on = anonymous.is_inherited(snapshot, service, task, volume, service.spec)
+                        passes_on = anonymous.is_volume_inherited(snapshot, service, task, volume, service.spec)
                         entry.binds = passes_on and not (volume.has_image_files or volume.is_unused)
                     moved = snapshot.volumes.by_name(volume.name)
                     last[volume.name] = (moved.home.node_id if moved else "") or task.node_id, entry
@@ -144,7 +144,7 @@ def _volumes_left_by(task: Task) -> Iterator[AnonymousVolume]:
     """The task's anonymous volumes with data, and those in which its node has saved its changes to the image's files.
 
     Names that belong to another slot are ignored."""
-    yield from anonymous.volumes_with_data(task)
+    yield from anonymous.anonymous_volumes_with_data(task)
     for each in task.status.anonymous_volumes:
         if owner_of_anonymous(each.set_aside_name) == AnonymousOwner(task.service_id, task.slot, has_image_files=True):
             yield AnonymousVolume(target=each.target, name=each.set_aside_name, has_image_files=True)

@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import (
     TaskSpec,
 )
 
-from orchestrator.core.queries.node_filters import full_demand
+from orchestrator.core.queries.node_filters import all_node_requirements
 from orchestrator.core.queries.pods import pod_revision_of, sidecar_task, sidecars_of
 from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.queries.volumes import volume_named
@@ -31,12 +31,12 @@ from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.slot_data import tasks_of_slot
-from orchestrator.core.volumes.waits import awaits_data
+from orchestrator.core.volumes.waits import status_for_unavailable_data
 
 _IN_MEMORY = ("tmpfs", "ramfs")
 
 
-def shared_volumes(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mount]:
+def mounts_of_shared_storage(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mount]:
     """The writable mounts of volumes whose data a task on another node would find."""
     for mount in volume_mounts(spec):
         specs = mount.volume.spec, volume_named(snapshot, mount.source).spec
@@ -60,11 +60,11 @@ def _is_per_node_or_task(mount: Mount) -> bool:
 
 def allowed_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Iterator[Node]:
     """The nodes that meet the constraints, whether or not they are available."""
-    constraints = full_demand(snapshot, service_id, spec).constraints
+    constraints = all_node_requirements(snapshot, service_id, spec).constraints
     return (node for node in snapshot.nodes if all(each.allows(node) for each in constraints))
 
 
-def has_choice_of_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> bool:
+def has_several_allowed_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> bool:
     return any(islice(allowed_nodes(snapshot, service_id, spec), 1, None))
 
 
@@ -81,7 +81,7 @@ def _may_still_write(snapshot: Snapshot, task: Task) -> bool:
     return not any(_may_share_storage(snapshot, task, each) for each in ran) and bool(shared_storage_of(snapshot, task))
 
 
-def holds_up_successor(snapshot: Snapshot, task: Task) -> bool:
+def blocks_next_task(snapshot: Snapshot, task: Task) -> bool:
     """Whether the task may still write to storage that the next task of its slot needs."""
     if not _may_still_write(snapshot, task):
         return False
@@ -136,7 +136,7 @@ def _earlier_writers(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 def shared_storage_of(snapshot: Snapshot, task: Task) -> set[str]:
     """The shared volumes and the network directories that the task or its sidecars write to."""
     revision = pod_revision_of(snapshot, task)
-    mounts = () if revision is None else shared_volumes(snapshot, revision.spec.task)
+    mounts = () if revision is None else mounts_of_shared_storage(snapshot, revision.spec.task)
     sidecars = (sidecar_task(snapshot, each.id, task) for each in sidecars_of(snapshot, task.service_id))
     writers = (*tasks_of_slot(snapshot, task), *filter(None, sidecars))  # the task itself may not have reported yet
     paths = {path for each in writers for path in each.status.network_directories}
@@ -145,4 +145,4 @@ def shared_storage_of(snapshot: Snapshot, task: Task) -> set[str]:
 
 def _status_for_unreachable_writer(node: Node, storage: str) -> Waiting:
     problem = f"its old task may still write to {storage} on {node_name(node)}, which is down"
-    return awaits_data(Remedy.KIND_OLD_WRITER, SlotData(name=storage, node_id=node.id), problem)
+    return status_for_unavailable_data(Remedy.KIND_OLD_WRITER, SlotData(name=storage, node_id=node.id), problem)

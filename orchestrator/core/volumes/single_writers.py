@@ -17,7 +17,7 @@ from orchestrator.core.store.states import is_live
 from orchestrator.validation.services import check_sole_writer, starts_first, why_two_writers
 
 
-def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
+def check_no_second_writer(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
     """Raises FailedPrecondition if the service would be a second writer of a volume that allows one.
 
     A one-off command conflicts only with services that have tasks now."""
@@ -36,7 +36,7 @@ def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
         check_sole_writer(spec, mount, declared, others)
 
 
-def check_declaration(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
+def check_single_writer_label(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
     """Raises FailedPrecondition if a volume that allows a single writer has several already."""
     if not is_single_writer(volume):
         return
@@ -56,7 +56,7 @@ def check_declaration(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
         raise FailedPrecondition(f'volume "{volume.name}" cannot have a single writer: {why}; change that first')
 
 
-def check_regained_volumes(snapshot: Snapshot, service: types.Service, restored: types.ServiceSpec) -> None:
+def check_volumes_not_taken_over(snapshot: Snapshot, service: types.Service, restored: types.ServiceSpec) -> None:
     """Raises FailedPrecondition if a rollback would write to a volume that another service has taken over since."""
     regained = written_volumes(restored) - written_volumes(service.spec)
     if not regained or is_job(restored):
@@ -74,7 +74,7 @@ def check_regained_volumes(snapshot: Snapshot, service: types.Service, restored:
             )
 
 
-def writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> list[str]:
+def new_second_writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> list[str]:
     """Warns if `spec` lets two tasks write to a volume at once, unless the spec `before` did so already."""
     known = set(_second_writer_warnings(snapshot, before))
     return [warning for warning in _second_writer_warnings(snapshot, spec) if warning not in known]

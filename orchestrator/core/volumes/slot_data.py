@@ -28,7 +28,7 @@ def tasks_of_slot(snapshot: Snapshot, task: Task) -> Sequence[Task]:
     return [other for key in keys or [slot_key(task)] for other in snapshot.tasks.in_slot(task.service_id, key)]
 
 
-def data_of(snapshot: Snapshot, task: Task) -> list[SlotData]:
+def data_of_slot(snapshot: Snapshot, task: Task) -> list[SlotData]:
     """Where this task's slot has its volumes and directories, the most recently used last.
 
     The result includes mounts that the service no longer has."""
@@ -47,7 +47,7 @@ def data_of(snapshot: Snapshot, task: Task) -> list[SlotData]:
 def data_of_service(snapshot: Snapshot, service: Service) -> Iterator[SlotData]:
     """Where each numbered slot has its volumes and directories, including the slots that scaling down has removed."""
     for slot in slot_numbers(snapshot, service):
-        yield from data_of(snapshot, placeholder_task(service, slot))
+        yield from data_of_slot(snapshot, placeholder_task(service, slot))
 
 
 def slot_numbers(snapshot: Snapshot, service: Service) -> list[int]:
@@ -61,7 +61,7 @@ def placeholder_task(service: Service, slot: int) -> Task:
     return Task(service_id=service.id, service_name=service.spec.name, slot=slot)
 
 
-def with_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData]) -> Service:
+def with_slot_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData]) -> Service:
     """A copy of the service with these entries in `slot_data`. They override what the slots' earlier tasks show."""
     stored = {(each.slot, each.kind, each.name): each for each in service.slot_data}
     for each in entries:
@@ -76,7 +76,7 @@ def with_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData])
     return changed
 
 
-def released_entry(entry: SlotData, node_id: str = "") -> SlotData:
+def entry_to_start_empty(entry: SlotData, node_id: str = "") -> SlotData:
     """The `SlotData` that lets a slot give up this data. The slot then starts empty on `node_id`, by default anywhere."""
     return SlotData(slot=entry.slot, kind=entry.kind, name=entry.name, node_id=node_id)
 

@@ -29,15 +29,15 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.clones import clone_owning
-from orchestrator.core.queries.node_filters import demand_of
-from orchestrator.core.queries.replica_volumes import Sharing, sharing_of
+from orchestrator.core.queries.clones import find_owning_clone
+from orchestrator.core.queries.node_filters import requirements_of_spec
+from orchestrator.core.queries.replica_volumes import VolumeSharing, volume_sharing_of
 from orchestrator.core.queries.volumes import declaration_of, mount_pins_tasks
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
-from orchestrator.core.volumes.contents import conflict_on, ignored_nodes, nodes_reporting_volume
-from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.slot_data import data_of, tasks_of_slot
+from orchestrator.core.volumes.contents import conflict_on, nodes_reporting_volume, untrusted_node_ids
+from orchestrator.core.volumes.directories import directories_pinning_task
+from orchestrator.core.volumes.slot_data import data_of_slot, tasks_of_slot
 from orchestrator.core.volumes.writers import volume_names
 
 
@@ -56,7 +56,7 @@ class SlotNode(NamedTuple):
         return SlotData(kind=kind, name=name, node_id=self.node_id) if name else None
 
 
-def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True) -> Iterator[str]:
+def local_volume_names(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True) -> Iterator[str]:
     """The names of the task's volumes that exist only on one node, with their placeholders unexpanded.
 
     `with_fresh` includes caches, for which no task waits."""
@@ -70,26 +70,28 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
             yield mount.source
 
 
-def volumes_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> list[SlotData]:
+def volume_locations_of_slot(snapshot: Snapshot, task: Task, spec: TaskSpec) -> list[SlotData]:
     """Where the task's slot has the volumes of `spec`, the last used first.
 
     An entry may name a removed node, or no node if a user has let the slot start without that volume."""
-    names = {in_slot(each, task.service_name, task.slot) for each in local_volumes(snapshot, spec, with_fresh=False)}
-    found = reversed(data_of(snapshot, task)) if names else ()
+    names = {
+        in_slot(each, task.service_name, task.slot) for each in local_volume_names(snapshot, spec, with_fresh=False)
+    }
+    found = reversed(data_of_slot(snapshot, task)) if names else ()
     return [each for each in found if each.kind == SlotData.KIND_VOLUME and each.name in names]
 
 
 def find_slot_node(snapshot: Snapshot, task: Task, spec: TaskSpec) -> SlotNode | None:
     """The node of the swarm that has the data of a task's slot, or else where the slot ran last. None if any node will do."""
-    known = volumes_of(snapshot, task, spec)
+    known = volume_locations_of_slot(snapshot, task, spec)
     if used := next((each for each in known if each.node_id in snapshot.nodes), None):
         return SlotNode(used.node_id, used.name)
     if directory := next(
-        (each for each in directories_of(snapshot, task) if each.data.node_id in snapshot.nodes), None
+        (each for each in directories_pinning_task(snapshot, task) if each.data.node_id in snapshot.nodes), None
     ):
         return SlotNode(directory.data.node_id, directory=directory.data.name)
     if task.slot and not task.node_id:
-        names, sources = {each.name for each in known}, local_volumes(snapshot, spec, with_fresh=False)
+        names, sources = {each.name for each in known}, local_volume_names(snapshot, spec, with_fresh=False)
         new = [each for each in sources if in_slot(each, task.service_name, task.slot) not in names]
         for source in new:
             if left := _node_with_unclaimed_volume(snapshot, task, spec, source):
@@ -104,12 +106,16 @@ def _node_with_cloned_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, sou
     """The node to which the data of one of these volumes was cloned, if the task belongs to a cloned stack.
 
     The clone's further replicas and its checks would find no data elsewhere."""
-    stack = clone_owning(snapshot, task.service_name) if sources else None
+    stack = find_owning_clone(snapshot, task.service_name) if sources else None
     if stack is None or (spec.placement.max_replicas_per_node and task.slot > spec.placement.max_replicas_per_node):
         return None
     for volume in stack.copy.volumes:
         node = snapshot.nodes.get(volume.node_id)
-        if volume.name in sources and node and all(each.allows(node) for each in demand_of(spec).constraints):
+        if (
+            volume.name in sources
+            and node
+            and all(each.allows(node) for each in requirements_of_spec(spec).constraints)
+        ):
             return SlotNode(node.id, volume.name)
     return None
 
@@ -125,7 +131,7 @@ def _node_with_unclaimed_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, 
     place, holders = 0 if is_for_slot(source) else task.slot - 1, snapshot.nodes.with_volume(name)
     if place >= len(holders):
         return None
-    constraints, ignored = demand_of(spec).constraints, ignored_nodes(snapshot, name)
+    constraints, ignored = requirements_of_spec(spec).constraints, untrusted_node_ids(snapshot, name)
     outdated = {node.id for node in holders if conflict_on(snapshot, name, node)}
 
     def rank(node: Node) -> tuple[bool, bool, bool, bool, bool, int, str]:
@@ -144,7 +150,9 @@ def _node_with_unclaimed_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, 
     ranked = sorted(holders, key=rank, reverse=True)
     # Another replica of a database may have taken the volume of this rank, also one that the service no longer has.
     has_siblings = any(slot != task.slot for slot, _ in snapshot.tasks.slots(task.service_id))
-    is_exclusive = service is not None and has_siblings and sharing_of(snapshot, service) is Sharing.EXCLUSIVE
+    is_exclusive = (
+        service is not None and has_siblings and volume_sharing_of(snapshot, service) is VolumeSharing.EXCLUSIVE
+    )
     others = sorted(ranked, key=lambda node: has_no_files(snapshot, node, name)) if is_exclusive else ()
     free = (node for node in (ranked[place], *others) if not is_used_by_other_slot(snapshot, task, source, node.id))
     return next((SlotNode(node.id, name) for node in free), None)
@@ -158,21 +166,21 @@ def is_used_by_other_slot(snapshot: Snapshot, task: Task, source: str, node_id: 
         revision, owner = snapshot.revisions.get(other.revision_id), snapshot.services.get(other.service_id)
         is_other = (other.service_id, other.slot) != (task.service_id, task.slot)
         counts = is_other and owner is not None and not owner.removing and has_run(other)
-        if counts and revision is not None and source in local_volumes(snapshot, revision.spec.task):
+        if counts and revision is not None and source in local_volume_names(snapshot, revision.spec.task):
             return True
     return False
 
 
-def has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, slot_node: SlotNode) -> bool:
+def slot_has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, slot_node: SlotNode) -> bool:
     """Whether the slot has files on that node which it would lack elsewhere.
 
     A node that is down may have files that it never reported."""
     node = snapshot.nodes[slot_node.node_id]
     if slot_node.data is None:
         return False
-    if node.status.state != NODE_STATE_READY or any(directories_of(snapshot, task)):
+    if node.status.state != NODE_STATE_READY or any(directories_pinning_task(snapshot, task)):
         return True
-    known = [each for each in volumes_of(snapshot, task, spec) if each.node_id == node.id]
+    known = [each for each in volume_locations_of_slot(snapshot, task, spec) if each.node_id == node.id]
     names = {slot_node.volume, *(each.name for each in known)}
     return not all(each.task_id for each in known) or not all(has_no_files(snapshot, node, name) for name in names)
 
@@ -185,7 +193,7 @@ def has_no_files(snapshot: Snapshot, node: Node, name: str) -> bool:
     return not _may_have_been_written_since(snapshot, node, name, seconds_of(used.used_at))
 
 
-def is_unused(snapshot: Snapshot, volume: Volume) -> bool:
+def is_new_and_empty(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether the volume began empty on its primary node, and nothing has created it there yet."""
     home, name = volume.home, volume.spec.name
     node = snapshot.nodes.get(home.node_id)
@@ -223,7 +231,7 @@ def nodes_last_using_volume(snapshot: Snapshot, service: Service, name: str) -> 
     for _, tasks in snapshot.tasks.slots(service.id):
         slot_node = find_slot_node(snapshot, tasks[-1], service.spec.task)
         names = [
-            in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volumes(snapshot, service.spec.task)
+            in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volume_names(snapshot, service.spec.task)
         ]
         if slot_node is not None and slot_node.volume and name in names:
             holders = {node.id for node in nodes_reporting_volume(snapshot, name)}

@@ -5,20 +5,20 @@ from functools import cached_property
 
 from swarm.v1.types_pb2 import AVAILABILITY_PAUSE, Node, Service, Volume
 
-from orchestrator.core.queries.node_filters import Demand
+from orchestrator.core.queries.node_filters import NodeRequirements
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
-from orchestrator.core.volumes.copies import can_receive, can_run, demand_on
-from orchestrator.core.volumes.groups import Group, has_other_files
-from orchestrator.core.volumes.homes import volume_sets
-from orchestrator.core.volumes.room import Need, Rooms, needs_of
-from orchestrator.core.volumes.users import Users
+from orchestrator.core.volumes.copies import can_receive_volume, can_run_tasks, demand_on_copy_node
+from orchestrator.core.volumes.groups import MoveGroup, has_unrelated_files
+from orchestrator.core.volumes.primary_nodes import volumes_needed_together
+from orchestrator.core.volumes.room import FreeResources, SlotRequirements, requirements_of_slots
+from orchestrator.core.volumes.users import VolumeSlotIndex
 
 
-class Targets:
+class MoveTargets:
     """Decides to which nodes a group of volumes may move."""
 
-    def __init__(self, snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) -> None:
+    def __init__(self, snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGroup, rooms: FreeResources) -> None:
         self._snapshot, self._users, self._group, self._rooms = snapshot, users, group, rooms
 
     def eligible_nodes(self) -> Iterator[Node]:
@@ -34,8 +34,8 @@ class Targets:
         return self._rooms.why_full(node, self.needs)
 
     @cached_property
-    def needs(self) -> list[Need]:
-        return needs_of(self._snapshot, self._group.users)
+    def needs(self) -> list[SlotRequirements]:
+        return requirements_of_slots(self._snapshot, self._group.users)
 
     def conflicting_volume_name(self, node: Node) -> str:
         """The name of a volume in the group under which the node has, or is about to get, unrelated files. Or empty."""
@@ -46,7 +46,7 @@ class Targets:
                 user.node_id == node.id for user in self._users.slots_of_volume(each.name)
             )
             is_promised = any(node.id in (home.node_id, home.next_node_id) for home in others)
-            if is_used or is_promised or has_other_files(snapshot, each.name, node, source):
+            if is_used or is_promised or has_unrelated_files(snapshot, each.name, node, source):
                 return each.name
         return ""
 
@@ -57,15 +57,17 @@ class Targets:
         return [volume for volume in found if volume is not None]
 
     @cached_property
-    def _demands(self) -> list[Demand]:
-        return [demand_on(self._snapshot, service) for service in self._group.services]
+    def _demands(self) -> list[NodeRequirements]:
+        return [demand_on_copy_node(self._snapshot, service) for service in self._group.services]
 
     def is_eligible(self, node: Node) -> bool:
         """Whether the node is available, and the placement rules of the group's services allow it.
 
         Free resources are not checked."""
         is_open = node.spec.availability != AVAILABILITY_PAUSE and not node.description.shutting_down
-        if node.id == self._group.node.id or not (is_open and can_receive(node) and can_run(node, self._demands)):
+        if node.id == self._group.node.id or not (
+            is_open and can_receive_volume(node) and can_run_tasks(node, self._demands)
+        ):
             return False
         return not any(self._has_max_replicas(service, node.id) for service in self._group.services)
 
@@ -75,5 +77,7 @@ class Targets:
         if not (limit := service.spec.task.placement.max_replicas_per_node):
             return False
         there = sum(task.service_id == service.id and is_wanted(task) for task in snapshot.tasks.on_node(node_id))
-        others = (each for each in volume_sets(snapshot, service) if own.isdisjoint(used.id for used in each))
+        others = (
+            each for each in volumes_needed_together(snapshot, service) if own.isdisjoint(used.id for used in each)
+        )
         return there + sum(any(used.home.next_node_id == node_id for used in each) for each in others) >= limit

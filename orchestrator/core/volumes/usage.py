@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_ended
 from orchestrator.core.store.tables import anonymous_volumes
-from orchestrator.core.volumes.anonymous import volumes_with_data
+from orchestrator.core.volumes.anonymous import anonymous_volumes_with_data
 from orchestrator.core.volumes.contents import (
     nodes_reporting_volume,
 )
@@ -30,7 +30,7 @@ def _mounted_volume_names(task: types.Task, spec: types.ServiceSpec, snapshot: S
     return {expanded(mount.source, values) for mount in mounts}
 
 
-def tasks_using(snapshot: Snapshot, node_id: str = "") -> Mapping[tuple[str, str], list[types.Task]]:
+def tasks_by_node_and_volume(snapshot: Snapshot, node_id: str = "") -> Mapping[tuple[str, str], list[types.Task]]:
     """Maps (node id, volume name) to the tasks that mount the volume and have not ended, on one node or on all."""
 
     @cache
@@ -42,13 +42,13 @@ def tasks_using(snapshot: Snapshot, node_id: str = "") -> Mapping[tuple[str, str
     for task in snapshot.tasks.on_node(node_id) if node_id else snapshot.tasks:
         spec = spec_with_volumes(task.revision_id)
         if (spec is not None or task.status.anonymous_volumes) and not is_ended(task):
-            names = {each.name for each in volumes_with_data(task) if not each.is_unused}
+            names = {each.name for each in anonymous_volumes_with_data(task) if not each.is_unused}
             for name in names if spec is None else names | _mounted_volume_names(task, spec, snapshot):
                 found.setdefault((task.node_id, name), []).append(task)
     return found
 
 
-def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
+def service_names_by_volume(snapshot: Snapshot) -> Mapping[str, set[str]]:
     """Maps the name of each volume to the names of the services that use it.
 
     A stopped service uses the volumes of its last tasks. Only these tasks show which names had placeholders. A service
@@ -64,7 +64,7 @@ def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
             found[name].add(service.spec.name)
         for name in _anonymous_volumes_of(snapshot, service):
             found[name].add(service.spec.name)
-    for (_, name), tasks in tasks_using(snapshot).items():
+    for (_, name), tasks in tasks_by_node_and_volume(snapshot).items():
         found[name].update(task.service_name for task in tasks)
     return found
 
@@ -73,7 +73,7 @@ def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str
     """The names of the service's anonymous volumes with data, except those that stay only for a rollback.
 
     The statuses of the tasks are read too, because a node's report may be truncated."""
-    names = {each.name for task in snapshot.tasks.of_service(service.id) for each in volumes_with_data(task)}
+    names = {each.name for task in snapshot.tasks.of_service(service.id) for each in anonymous_volumes_with_data(task)}
     nodes = snapshot.nodes.with_anonymous_volumes(service.id)
     names.update(
         name for node in nodes for name, owner in anonymous_volumes(node).items() if owner.service_id == service.id
@@ -81,14 +81,14 @@ def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str
     return names.difference(each.volume.name for node in nodes for each in node.set_aside)
 
 
-def holders_of(snapshot: Snapshot, volume: str) -> list[types.Node]:
+def nodes_with_current_files(snapshot: Snapshot, volume: str) -> list[types.Node]:
     """The nodes with the volume's current files.
 
     That is its primary node if it has one, else the nodes whose tasks use it, else the node where it was used last."""
     declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
     if primary := snapshot.nodes.get(declared.home.node_id):
         return [primary]
-    holders, using = nodes_reporting_volume(snapshot, volume), tasks_using(snapshot)
+    holders, using = nodes_reporting_volume(snapshot, volume), tasks_by_node_and_volume(snapshot)
 
     def used_at(node: types.Node) -> int:
         return max((each.used_at.seconds for each in node.description.used_volumes if each.name == volume), default=0)

@@ -10,20 +10,26 @@ from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.templates import expanded, expanded_labels, in_slot, values_of
 from swarm.v1.types_pb2 import Node, Service, Task, TaskSpec, VolumeSpec
 
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import nodes_reporting_volume
-from orchestrator.core.volumes.directories import directories_of_service
-from orchestrator.core.volumes.slots import SlotNode, find_slot_node, has_no_files, is_used_by_other_slot, volumes_of
+from orchestrator.core.volumes.directories import directories_pinning_service
+from orchestrator.core.volumes.slots import (
+    SlotNode,
+    find_slot_node,
+    has_no_files,
+    is_used_by_other_slot,
+    volume_locations_of_slot,
+)
 
 RELEASED = "released"  # in place of a node, for a slot that has given up its volume and is about to get a new one
 type Owner = tuple[str, int]  # the id of a service and a slot; a sidecar has those of its main service
 
 
 @dataclass(frozen=True)
-class User:
+class VolumeSlot:
     """A slot that uses a volume, and the node where it has that volume."""
 
     service: Service
@@ -59,7 +65,10 @@ class _SlotLocations:
     @cached_property
     def nodes(self) -> Mapping[str, str]:
         """The id of the node of each of the task's volumes, or RELEASED, by the volume's name."""
-        return {each.name: each.node_id or RELEASED for each in volumes_of(self.snapshot, self.task, self.spec)}
+        return {
+            each.name: each.node_id or RELEASED
+            for each in volume_locations_of_slot(self.snapshot, self.task, self.spec)
+        }
 
     @cached_property
     def slot_node(self) -> SlotNode | None:
@@ -67,12 +76,12 @@ class _SlotLocations:
         return find_slot_node(self.snapshot, self.task, self.spec)
 
 
-class Users:
+class VolumeSlotIndex:
     """Finds the slots that use each volume, in one snapshot. Specs are read once, and tasks only when needed."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
-        self._users: dict[str, Sequence[User]] = {}
+        self._users: dict[str, Sequence[VolumeSlot]] = {}
         self._places: dict[str, Mapping[Owner, str]] = {}
         self._data: dict[tuple[str, str], _SlotLocations] = {}  # by the ids of the task and the service
 
@@ -100,7 +109,7 @@ class Users:
             }
         )
 
-    def slots_of_volume(self, name: str) -> Sequence[User]:
+    def slots_of_volume(self, name: str) -> Sequence[VolumeSlot]:
         """The slots that use a volume of this name, on any node. Global services have no slots."""
         if name not in self._users:
             mounts = {(each.service.id, each.slot): each for each in self.mounts(name) if not each.is_global}
@@ -130,10 +139,10 @@ class Users:
         return found
 
     def _main_service_and_slot(self, service: Service, slot: int) -> Owner:
-        return (main_of(self._snapshot, service.id) or service).id, slot
+        return (main_service_of(self._snapshot, service.id) or service).id, slot
 
     def _volumes_mounted_by(self, service: Service) -> Iterator[tuple[str, MountedVolume]]:
-        for each in anonymous.required_by_service(self._snapshot, service):
+        for each in anonymous.anonymous_volumes_pinning_service(self._snapshot, service):
             yield each.name, MountedVolume(service, VolumeSpec(), each.holder.slot)
         for mount in volume_mounts(service.spec.task):
             if "{{" not in mount.source:
@@ -147,7 +156,7 @@ class Users:
                     name = expanded(name, values_of(task, service.spec, node.description))
                     yield name, MountedVolume(service, mount.volume.spec, task.slot, follows_slot=False)
 
-    def _slots_using(self, mounted: MountedVolume, name: str) -> Iterator[User]:
+    def _slots_using(self, mounted: MountedVolume, name: str) -> Iterator[VolumeSlot]:
         service = mounted.service
         slots = sorted(self._snapshot.tasks.slots(service.id), key=lambda each: each[1][-1].meta.created_index)
         last = {tasks[-1].slot: tasks for _, tasks in slots}  # of a job, those of its last run
@@ -158,9 +167,9 @@ class Users:
                 has_task = any(map(is_live, tasks))
                 is_kept = has_task or (is_replicated and (is_paused or any(map(is_wanted, tasks))))
                 node_id = self._node_with_volume(tasks[-1], service, name)
-                yield User(service, slot, self._main_service_and_slot(service, slot), node_id, has_task, is_kept)
+                yield VolumeSlot(service, slot, self._main_service_and_slot(service, slot), node_id, has_task, is_kept)
         if not last:
-            yield User(service, 1, self._main_service_and_slot(service, 1), "", is_live=False, is_kept=False)
+            yield VolumeSlot(service, 1, self._main_service_and_slot(service, 1), "", is_live=False, is_kept=False)
 
     def _node_after_drain(self, task: Task, service: Service, name: str, slot_node: SlotNode) -> str:
         """The id of the node to which a drain moved the volume, although the slot's host directory stayed behind.
@@ -172,7 +181,7 @@ class Users:
             for node in nodes_reporting_volume(self._snapshot, name)
             if not has_no_files(self._snapshot, node, name)
         }
-        bound = {each.data.node_id for each in directories_of_service(self._snapshot, service)}
+        bound = {each.data.node_id for each in directories_pinning_service(self._snapshot, service)}
         free = [
             node_id for node_id in holders - bound if not is_used_by_other_slot(self._snapshot, task, name, node_id)
         ]
@@ -183,7 +192,12 @@ class Users:
         if volume is not None and volume.home.node_id:
             return volume.home.node_id
         if node_id := next(
-            (each.node_id for each in anonymous.inherited_by_task(self._snapshot, task) if each.name == name), ""
+            (
+                each.node_id
+                for each in anonymous.anonymous_volumes_inherited_by(self._snapshot, task)
+                if each.name == name
+            ),
+            "",
         ):
             return node_id
         data = self._data.setdefault((task.id, service.id), _SlotLocations(self._snapshot, task, service.spec.task))

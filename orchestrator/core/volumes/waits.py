@@ -29,33 +29,33 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.anonymous import InheritedVolume, awaited_until
+from orchestrator.core.volumes.anonymous import InheritedVolume, volume_awaited_until
 from orchestrator.core.volumes.contents import (
     ContentsConflict,
-    candidates,
     conflict_on,
     has_unknown_backups,
+    known_contents,
 )
-from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.homes import (
+from orchestrator.core.volumes.directories import directories_pinning_task
+from orchestrator.core.volumes.locations import DataLocation
+from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.primary_nodes import (
     MISSING,
     copies_of,
     describe_loss,
-    is_lost,
     is_missing_on_primary,
-    stops_service,
+    is_primary_lost,
+    must_stop_service,
     volumes_with_primary,
 )
-from orchestrator.core.volumes.locations import Location
-from orchestrator.core.volumes.members import quorum_using
-from orchestrator.core.volumes.slots import local_volumes, volumes_of
+from orchestrator.core.volumes.slots import local_volume_names, volume_locations_of_slot
 
 REMOVED = "was removed from the swarm"
 MAX_CONTENTS = 6  # that a sentence lists
 _WHERE_TO_ASK = "for advice, see `swarmctl status` or `swarmctl service explain`"
 
 
-def awaits_data(
+def status_for_unavailable_data(
     kind: Remedy.Kind.ValueType,
     data: SlotData,
     problem: str,
@@ -77,12 +77,12 @@ def remedy_of(task: Task) -> Remedy | None:
     return task.status.remedy if is_described else None
 
 
-def needs_user(task: Task) -> bool:
+def needs_user_decision(task: Task) -> bool:
     """Whether the task waits until a user chooses among conflicting versions of a volume, or decides about a removed node."""
     return (remedy := remedy_of(task)) is not None and remedy.cause != Remedy.CAUSE_UNSPECIFIED
 
 
-def status_for_location(snapshot: Snapshot, spec: TaskSpec, location: Location, why: str) -> Waiting:
+def status_for_location(snapshot: Snapshot, spec: TaskSpec, location: DataLocation, why: str) -> Waiting:
     """Builds the status of a task whose data is on a node that cannot run it. `why` follows the node's name in it."""
     match location.data:
         case Volume() as volume:
@@ -93,9 +93,9 @@ def status_for_location(snapshot: Snapshot, spec: TaskSpec, location: Location, 
             return status_for_slot_data(snapshot, data, why)
     if (node := snapshot.nodes.get(location.node_id)) is None:
         return Waiting("it shares a volume with replicas that wait for a removed node")
-    name = min((each for each in local_volumes(snapshot, spec, with_fresh=False) if "{{" not in each), default="")
+    name = min((each for each in local_volume_names(snapshot, spec, with_fresh=False) if "{{" not in each), default="")
     problem = f"it shares volumes with tasks on {node_name(node)}, which {why}"
-    return awaits_data(Remedy.KIND_NODE_UNUSABLE, SlotData(name=name, node_id=node.id), problem)
+    return status_for_unavailable_data(Remedy.KIND_NODE_UNUSABLE, SlotData(name=name, node_id=node.id), problem)
 
 
 def status_for_slot_data(snapshot: Snapshot, data: SlotData, why: str) -> Waiting:
@@ -106,7 +106,7 @@ def status_for_slot_data(snapshot: Snapshot, data: SlotData, why: str) -> Waitin
     kind = "directory" if data.kind == SlotData.KIND_DIRECTORY else "volume"
     problem = f"its {kind} {data.name} is on {data.hostname if node is None else node_name(node)}, which {why}"
     cause = Remedy.CAUSE_REMOVED_NODE if node is None else Remedy.CAUSE_UNSPECIFIED
-    return awaits_data(Remedy.KIND_NODE_UNUSABLE, data, problem, cause)
+    return status_for_unavailable_data(Remedy.KIND_NODE_UNUSABLE, data, problem, cause)
 
 
 def _status_for_unusable_primary(snapshot: Snapshot, volume: Volume, why: str) -> Waiting:
@@ -118,7 +118,7 @@ def _status_for_unusable_primary(snapshot: Snapshot, volume: Volume, why: str) -
     continues = home.promoted_node_id or (fails_over and not quorum_using(snapshot, volume))
     cause = Remedy.CAUSE_REMOVED_NODE if node is None and not continues else Remedy.CAUSE_UNSPECIFIED
     problem = f"its volume {volume.spec.name} is on {where}, which {why}"
-    return awaits_data(Remedy.KIND_NODE_UNUSABLE, _location_on_primary(volume), problem, cause)
+    return status_for_unavailable_data(Remedy.KIND_NODE_UNUSABLE, _location_on_primary(volume), problem, cause)
 
 
 def _location_on_primary(volume: Volume) -> SlotData:
@@ -131,7 +131,7 @@ def _status_for_anonymous_volume(snapshot: Snapshot, each: InheritedVolume, why:
         return status_for_slot_data(snapshot, SlotData(name=each.name, node_id=node.id), why)
     message = f"no suitable node: its data at {each.volume.target} is on {node_name(node)}, which {why}"
     if node.status.state == NODE_STATE_DOWN:
-        message += f"; from {show_time(awaited_until(snapshot, each), '')} it may start empty elsewhere"
+        message += f"; from {show_time(volume_awaited_until(snapshot, each), '')} it may start empty elsewhere"
     return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
 
 
@@ -141,23 +141,23 @@ def why_waits_for_removed_node(snapshot: Snapshot, task: Task, spec: TaskSpec) -
     if lost := next((each for each in volumes if each.home.node_id and each.home.node_id not in snapshot.nodes), None):
         return _status_for_unusable_primary(snapshot, lost, REMOVED)
     with_home = {each.spec.name for each in volumes if each.home.node_id}
-    plain = (each for each in volumes_of(snapshot, task, spec) if each.name not in with_home)
-    for data in (*plain, *(each.data for each in directories_of(snapshot, task))):
+    plain = (each for each in volume_locations_of_slot(snapshot, task, spec) if each.name not in with_home)
+    for data in (*plain, *(each.data for each in directories_pinning_task(snapshot, task))):
         if data.node_id and data.node_id not in snapshot.nodes:
             return status_for_slot_data(snapshot, data, REMOVED)
     return None
 
 
-def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
+def why_waits_for_missing_files(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
     """The status of a task whose node has lost the files of one of its volumes. None if it has lost none."""
     names = (
-        in_slot(source, task.service_name, task.slot) for source in local_volumes(snapshot, spec, with_fresh=False)
+        in_slot(source, task.service_name, task.slot) for source in local_volume_names(snapshot, spec, with_fresh=False)
     )
     name = next((name for name in names if name in node.description.missing_volumes), "")
     if not name:
         return None
     problem = f"its volume {name} {MISSING} {node_name(node)}"
-    return awaits_data(Remedy.KIND_FILES_MISSING, SlotData(name=name, node_id=node.id), problem)
+    return status_for_unavailable_data(Remedy.KIND_FILES_MISSING, SlotData(name=name, node_id=node.id), problem)
 
 
 def status_for_conflict(snapshot: Snapshot, name: str, conflict: ContentsConflict) -> Waiting:
@@ -165,10 +165,12 @@ def status_for_conflict(snapshot: Snapshot, name: str, conflict: ContentsConflic
     volume = volume_named(snapshot, name)
     may_end = conflict.may_be_late_report or volume.home.promoted_node_id
     cause = Remedy.CAUSE_UNSPECIFIED if may_end else Remedy.CAUSE_CHOICE
-    return awaits_data(Remedy.KIND_CONFLICT, SlotData(name=name), f"its volume {name} {conflict}", cause)
+    return status_for_unavailable_data(
+        Remedy.KIND_CONFLICT, SlotData(name=name), f"its volume {name} {conflict}", cause
+    )
 
 
-def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | None:
+def why_volume_state_is_unknown(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | None:
     """The status of a task that must wait, because the managers do not know which files of a volume are the newest.
 
     Either they have not looked at the volume's backups yet, or files exist, but the volume has no primary node. None if
@@ -182,7 +184,9 @@ def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | No
             and (problem := describe_undecided_contents(snapshot, volume))
         ):
             problem = f"its volume {volume.spec.name} {problem}"
-            return awaits_data(Remedy.KIND_CONFLICT, _location_on_primary(volume), problem, Remedy.CAUSE_CHOICE)
+            return status_for_unavailable_data(
+                Remedy.KIND_CONFLICT, _location_on_primary(volume), problem, Remedy.CAUSE_CHOICE
+            )
     return None
 
 
@@ -190,17 +194,17 @@ def describe_undecided_contents(snapshot: Snapshot, volume: Volume) -> str:
     """Lists where files of a volume exist, if the volume has no primary node because none are certainly the newest.
 
     The text follows the volume's name in a sentence. Empty if the volume has no files anywhere."""
-    found = [str(each) for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
+    found = [str(each) for each in known_contents(snapshot, volume.spec.name) if not each.is_empty]
     if not found:
         return ""
     return f"has files, but the managers cannot tell which are the newest: {' and '.join(found[:MAX_CONTENTS])}"
 
 
-def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
+def why_cannot_start_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
     """Why the task cannot start on the primary node of its volumes, whatever the state of that node. None if it can."""
     if gone := next((volume for volume in volumes if is_missing_on_primary(snapshot, volume)), None):
         reason = f"its volume {gone.spec.name} {describe_loss(snapshot, gone)}"
-        return awaits_data(Remedy.KIND_FILES_MISSING, _location_on_primary(gone), reason)
+        return status_for_unavailable_data(Remedy.KIND_FILES_MISSING, _location_on_primary(gone), reason)
     primaries = {volume.home.node_id: volume.spec.name for volume in volumes}
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in primaries.items()]
     if len(primaries) > 1:
@@ -209,7 +213,7 @@ def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]
         message = f"no suitable node: it must run on a node that does not have its volume ({where[0]})"
         return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
-    if moving is not None and stops_service(moving.home, task.service_id):
+    if moving is not None and must_stop_service(moving.home, task.service_id):
         return _status_for_moving_volume(snapshot, moving)
     return None
 
@@ -225,22 +229,22 @@ def _status_for_volumes_on_different_nodes(
     """The status of a task whose volumes have different primary nodes.
 
     A lost or conflicting volume is named first, because such a volume cannot move."""
-    if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
+    if lost := next((volume for volume in volumes if is_primary_lost(snapshot, volume)), None):
         reason = f"its volume {lost.spec.name} {describe_loss(snapshot, lost)}"
-        return awaits_data(Remedy.KIND_NODE_UNUSABLE, _location_on_primary(lost), reason)
+        return status_for_unavailable_data(Remedy.KIND_NODE_UNUSABLE, _location_on_primary(lost), reason)
     for volume in volumes:
         if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
             return status_for_conflict(snapshot, volume.spec.name, conflict)
     if moving := next((volume for volume in volumes if volume.home.next_node_id), None):
         return _status_for_moving_volume(snapshot, moving)
     reason = f"its volumes are on different nodes ({', '.join(where)})"
-    return awaits_data(Remedy.KIND_VOLUMES_APART, _location_on_primary(volumes[0]), reason)
+    return status_for_unavailable_data(Remedy.KIND_VOLUMES_APART, _location_on_primary(volumes[0]), reason)
 
 
 def status_for_split_data(snapshot: Snapshot, name: str, holder: Node, here: Node) -> Waiting:
     """The status of a task that would start on `here` with an empty volume, although the node `holder` has its files."""
     with_volume, with_rest = node_reference(snapshot, holder), node_reference(snapshot, here)
     problem = f"its volume {name} is on {with_volume}, but its other data is on {with_rest}"
-    return awaits_data(
+    return status_for_unavailable_data(
         Remedy.KIND_STAYED_BEHIND, SlotData(name=name, node_id=holder.id), problem, other_node_id=here.id
     )

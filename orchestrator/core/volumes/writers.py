@@ -33,7 +33,7 @@ def _volumes_and_host_paths(spec: TaskSpec, task: Task, *, is_database: bool) ->
     )
 
 
-class OldWriters:
+class StoppingWriters:
     """Finds the tasks of one snapshot that should stop but may still write. Tasks on nodes that are not ready are ignored."""
 
     def __init__(self, snapshot: Snapshot) -> None:

@@ -14,9 +14,13 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.causes import with_listed_causes
-from orchestrator.features.findings.cluster.cleanup import cleanup_findings
-from orchestrator.features.findings.cluster.clocks import future_findings
-from orchestrator.features.findings.cluster.faults import fault_findings, state_findings, unchecked_findings
+from orchestrator.features.findings.cluster.cleanup import delayed_cleanup_findings
+from orchestrator.features.findings.cluster.clocks import future_date_findings
+from orchestrator.features.findings.cluster.faults import (
+    diverged_manager_findings,
+    failed_check_findings,
+    skipped_object_findings,
+)
 from orchestrator.features.findings.cluster.fitness import fitness_findings
 from orchestrator.features.findings.cluster.host_names import host_name_findings
 from orchestrator.features.findings.cluster.leaderless import leaderless_findings
@@ -27,33 +31,33 @@ from orchestrator.features.findings.cluster.old_nodes import old_node_findings
 from orchestrator.features.findings.cluster.swarm import swarm_findings
 from orchestrator.features.findings.finding import STEP, Observed, most_urgent_first
 from orchestrator.features.findings.network.encryption import encryption_findings
-from orchestrator.features.findings.network.paths import path_findings, reported_paths
+from orchestrator.features.findings.network.paths import blocked_path_findings, reported_blocked_paths
 from orchestrator.features.findings.network.subnets import subnet_findings
-from orchestrator.features.findings.routes.floating import floating_findings
+from orchestrator.features.findings.routes.floating import floating_address_findings
 from orchestrator.features.findings.routes.proxies import dns_record_findings, proxy_findings
-from orchestrator.features.findings.routes.sites import site_findings
+from orchestrator.features.findings.routes.sites import route_certificate_findings
 from orchestrator.features.findings.routes.traffic import traffic_findings
 from orchestrator.features.findings.stacks.clones import clone_findings, without_alerts_of_clones
-from orchestrator.features.findings.stacks.gaps import gap_findings
+from orchestrator.features.findings.stacks.gaps import ignored_protection_findings
 from orchestrator.features.findings.stacks.recent_releases import add_release_advice
 from orchestrator.features.findings.stacks.releases import release_findings
 from orchestrator.features.findings.stacks.sources import source_findings
-from orchestrator.features.findings.stacks.unfinished import unfinished_findings
+from orchestrator.features.findings.stacks.unfinished import unfinished_restore_or_deploy_findings
 from orchestrator.features.findings.storage.anonymous import anonymous_volume_findings
 from orchestrator.features.findings.storage.backups import backup_findings, backup_set_findings, restore_findings
-from orchestrator.features.findings.storage.comparisons import comparison_findings
-from orchestrator.features.findings.storage.majorities import majority_findings
+from orchestrator.features.findings.storage.comparisons import copy_checksum_findings
+from orchestrator.features.findings.storage.majorities import lost_majority_findings
 from orchestrator.features.findings.storage.plugins import plugin_findings
-from orchestrator.features.findings.storage.project_files import project_file_findings
-from orchestrator.features.findings.storage.read_back import read_back_findings
+from orchestrator.features.findings.storage.project_files import data_in_container_findings
+from orchestrator.features.findings.storage.read_back import unreadable_backup_findings
 from orchestrator.features.findings.storage.volumes import volume_findings
-from orchestrator.features.findings.teams import with_teams
+from orchestrator.features.findings.teams import assign_findings_to_teams
 from orchestrator.features.findings.workloads.alerts import alert_findings
 from orchestrator.features.findings.workloads.causes import add_causes_from_dependencies
 from orchestrator.features.findings.workloads.images import image_findings
-from orchestrator.features.findings.workloads.listeners import listener_findings
+from orchestrator.features.findings.workloads.listeners import not_listening_findings
 from orchestrator.features.findings.workloads.memory import memory_findings
-from orchestrator.features.findings.workloads.quorums import quorum_findings
+from orchestrator.features.findings.workloads.quorums import quorum_on_one_host_findings
 from orchestrator.features.findings.workloads.scrapes import scrape_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.features.findings.workloads.team_limits import team_limit_findings
@@ -76,10 +80,10 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
     with faults.guard(f"{STEP} with recent releases"):
         add_release_advice(snapshot, found, observed, now)
     faults.end_round()
-    found += unchecked_findings(snapshot, faults.found)
+    found += failed_check_findings(snapshot, faults.found)
     found = with_listed_causes(found)
     once = {finding.SerializeToString(): finding for finding in found}  # services may share a volume
-    return with_teams(snapshot, most_urgent_first(once.values()))
+    return assign_findings_to_teams(snapshot, most_urgent_first(once.values()))
 
 
 def _checks_by_subject(
@@ -93,42 +97,42 @@ def _checks_by_subject(
         "nodes": lambda: node_findings(snapshot, observed, now),
         "host names": lambda: host_name_findings(snapshot),
         "old nodes": lambda: old_node_findings(snapshot, now),
-        "objects that the managers skip": lambda: fault_findings(snapshot, observed.faults),
-        "the managers' states": lambda: state_findings(snapshot, observed),
+        "objects that the managers skip": lambda: skipped_object_findings(snapshot, observed.faults),
+        "the managers' states": lambda: diverged_manager_findings(snapshot, observed),
         "plugins": lambda: plugin_findings(snapshot),
-        "paths between nodes": lambda: path_findings(snapshot, reported_paths(snapshot, now)),
+        "paths between nodes": lambda: blocked_path_findings(snapshot, reported_blocked_paths(snapshot, now)),
         "encryption": lambda: encryption_findings(snapshot, now),
-        "quorums without a majority": lambda: majority_findings(snapshot),
+        "quorums without a majority": lambda: lost_majority_findings(snapshot),
         "services": lambda: service_findings(snapshot, now, observed.own_faults),
-        "quorums": lambda: quorum_findings(snapshot, now),
+        "quorums": lambda: quorum_on_one_host_findings(snapshot, now),
         "out-of-memory kills": lambda: memory_findings(snapshot, now),
         "releases": lambda: release_findings(snapshot, now),
         "sources": lambda: source_findings(snapshot),
         "clones": lambda: clone_findings(snapshot, now),
-        "listening ports": lambda: listener_findings(snapshot),
+        "listening ports": lambda: not_listening_findings(snapshot),
         "metrics of services": lambda: scrape_findings(snapshot, observed.unscraped, now),
         "alerts": lambda: alert_findings(snapshot, observed.readings),
         "traffic": lambda: traffic_findings(snapshot, observed.failing),
         "proxies": lambda: proxy_findings(snapshot),
-        "floating addresses": lambda: floating_findings(snapshot),
+        "floating addresses": lambda: floating_address_findings(snapshot),
         "DNS records": lambda: dns_record_findings(snapshot, observed),
-        "certificates of routes": lambda: site_findings(snapshot, now),
+        "certificates of routes": lambda: route_certificate_findings(snapshot, now),
         "images": lambda: image_findings(snapshot, now),
         "trust rules": lambda: trust_findings(snapshot),
         "volumes": lambda: volume_findings(snapshot, now, observed.own_faults),
-        "checksums of copies": lambda: comparison_findings(snapshot, now, observed.own_faults),
+        "checksums of copies": lambda: copy_checksum_findings(snapshot, now, observed.own_faults),
         "anonymous volumes": lambda: anonymous_volume_findings(snapshot),
-        "bind mounts of Compose projects": lambda: project_file_findings(snapshot),
-        "ignored security settings": lambda: gap_findings(snapshot),
+        "bind mounts of Compose projects": lambda: data_in_container_findings(snapshot),
+        "ignored security settings": lambda: ignored_protection_findings(snapshot),
         "backups": lambda: backup_findings(snapshot, now),
         "backup sets": lambda: backup_set_findings(snapshot),
-        "reading backups back": lambda: read_back_findings(snapshot, now),
-        "dates in the future": lambda: future_findings(snapshot, now),
+        "reading backups back": lambda: unreadable_backup_findings(snapshot, now),
+        "dates in the future": lambda: future_date_findings(snapshot, now),
         "restores": lambda: restore_findings(snapshot),
         "limits of teams": lambda: team_limit_findings(snapshot),
         "limits": lambda: limit_findings(snapshot, now),
-        "the clean-up": lambda: cleanup_findings(snapshot),
+        "the clean-up": lambda: delayed_cleanup_findings(snapshot),
         "subnets": lambda: subnet_findings(snapshot),
-        "unfinished deployments": lambda: unfinished_findings(snapshot),
+        "unfinished deployments": lambda: unfinished_restore_or_deploy_findings(snapshot),
         "the swarm's settings": lambda: swarm_findings(snapshot, observed, now),
     }

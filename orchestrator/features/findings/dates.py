@@ -19,7 +19,7 @@ from orchestrator.features.findings.finding import Key, key_of
 log = logging.getLogger(__name__)
 
 
-class Dates:
+class FindingDates:
     """Remembers when each finding first appeared.
 
     All times are wall-clock times. `file` has the dates of the previous process."""

@@ -55,7 +55,7 @@ type ReadingKey = tuple[str, str]  # the id of a service, and which of its expre
 type Answers = Mapping[str, Running | None]  # what agents run, by node id; None: the node does not answer
 
 
-class Requests(NamedTuple):
+class RequestCounts(NamedTuple):
     """Counts the recent HTTP requests of a service, and how many of them failed."""
 
     responses: int
@@ -73,14 +73,14 @@ class Requests(NamedTuple):
         return self.errors + self.closed
 
 
-class Failing(NamedTuple):
+class FailingService(NamedTuple):
     """A service that fails many requests. Times are wall-clock times.
 
     The service is reported only if most requests fail (`is_mostly`), or if the failures persist (`is_lasting`)."""
 
     since: float
     seen_at: float
-    requests: Requests
+    requests: RequestCounts
     is_mostly: bool = False
     is_lasting: bool = False
 
@@ -91,7 +91,7 @@ class FailedScrape(NamedTuple):
     reason: str
 
 
-class Unscraped(NamedTuple):
+class UnscrapedService(NamedTuple):
     """A service with the label `prometheus.port` whose metrics Prometheus fails to read through the agents, or does not try to.
 
     Times are wall-clock times."""
@@ -102,7 +102,7 @@ class Unscraped(NamedTuple):
     is_direct: bool = False  # Prometheus reads it over a network, as it did in earlier releases
 
 
-class Trouble(Enum):
+class ExpressionProblem(Enum):
     """Why the PromQL expression of an alert or of autoscaling has no effect."""
 
     REFUSED = auto()
@@ -113,17 +113,17 @@ class Trouble(Enum):
 
 
 @dataclass(frozen=True)
-class Reading:
+class ExpressionResult:
     """Prometheus's last result for one PromQL expression of a service. Times are wall-clock times."""
 
     firing_since: float | None = None
-    trouble: Trouble | None = None
+    trouble: ExpressionProblem | None = None
     missing: Sequence[str] = ()  # the metrics that have no series
     troubled_since: float = 0.0
     seen_at: float = 0.0
 
 
-class Compared(NamedTuple):
+class ManagerStateComparison(NamedTuple):
     """How the state of a follower compares with the leader's."""
 
     difference: Difference | None = None  # None if it is not known
@@ -144,9 +144,9 @@ class Observed:
     dates: Mapping[Key, float] = field(default_factory=dict, kw_only=True)  # when the known findings first appeared
     undelivered: Mapping[str, str] = field(default_factory=dict)  # why notifications fail, by team; "" is the swarm
     stale_records: Mapping[str, SiteProblem] = field(default_factory=dict)  # by a name of `--proxy-dns`
-    failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
-    unscraped: Mapping[str, Unscraped] = field(default_factory=dict, kw_only=True)  # by service id
-    readings: Mapping[ReadingKey, Reading] = field(default_factory=dict, kw_only=True)
+    failing: Mapping[str, FailingService] = field(default_factory=dict)  # by service id
+    unscraped: Mapping[str, UnscrapedService] = field(default_factory=dict, kw_only=True)  # by service id
+    readings: Mapping[ReadingKey, ExpressionResult] = field(default_factory=dict, kw_only=True)
     reached_at: Mapping[str, float] = field(default_factory=dict)  # node id → when that manager was last reachable
     silences: Mapping[str, SilenceCause] = field(default_factory=dict, kw_only=True)  # by the id of a silent node
     answers: Answers = field(default_factory=dict)  # only without a leader
@@ -154,7 +154,7 @@ class Observed:
     problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)
     faults: Sequence[Fault] = ()  # of the control loop and the assignments
     own_faults: Faults = STRICT  # guards the computation of these findings
-    compared: Mapping[Member, Compared] = field(default_factory=dict)  # only on the leader
+    compared: Mapping[Member, ManagerStateComparison] = field(default_factory=dict)  # only on the leader
 
 
 # One outage of a service may pass through several of these kinds.

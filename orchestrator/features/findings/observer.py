@@ -19,22 +19,28 @@ from swarm.v1.traffic_pb2 import Traffic
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, HostProblem
 
 from orchestrator.core.consensus import Consensus, Member
-from orchestrator.core.queries.standby import may_serve_original
+from orchestrator.core.queries.standby import may_belong_to_original_swarm
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.threads import run_scan
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.managers import lost_managers
-from orchestrator.features.findings.cluster.nodes import losses, times_of_losses
-from orchestrator.features.findings.cluster.silence import address_to_examine, is_down_without_known_cause
-from orchestrator.features.findings.dates import Dates
-from orchestrator.features.findings.finding import Compared, Failing, Reading, ReadingKey, Unscraped
+from orchestrator.features.findings.cluster.nodes import count_recent_node_failures, times_of_recent_node_failures
+from orchestrator.features.findings.cluster.silence import address_to_probe, is_down_without_known_cause
+from orchestrator.features.findings.dates import FindingDates
+from orchestrator.features.findings.finding import (
+    ExpressionResult,
+    FailingService,
+    ManagerStateComparison,
+    ReadingKey,
+    UnscrapedService,
+)
 from orchestrator.features.findings.routes.traffic import (
     RECENT_WINDOW,
     SHORT_WINDOW,
     choose_traffic_windows,
     failing_services,
-    has_errors,
+    has_failed_requests,
 )
 
 TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
@@ -67,7 +73,7 @@ class Observer:
         faults: Faults = STRICT,
         dates_file: Path | None = None,
     ) -> None:
-        self.dates = Dates(dates_file)
+        self.dates = FindingDates(dates_file)
         self._faults = faults
         self._certificate_expiry = certificate_expiry
         self._problems = problems
@@ -75,24 +81,24 @@ class Observer:
         self._consensus = consensus
         self._clock = clock
         self.undelivered: Mapping[str, str] = {}
-        self.unscraped: Mapping[str, Unscraped] = {}
-        self.readings: dict[ReadingKey, Reading] = {}
+        self.unscraped: Mapping[str, UnscrapedService] = {}
+        self.readings: dict[ReadingKey, ExpressionResult] = {}
         self.stale_records: dict[str, SiteProblem] = {}
         self.control_faults, self.assignment_faults = Faults(), Faults()
-        self.compared: dict[Member, Compared] = {}
-        self._failing: dict[str, Failing] = {}
+        self.compared: dict[Member, ManagerStateComparison] = {}
+        self._failing: dict[str, FailingService] = {}
         self._has_just_started = False
         self._reached_at: dict[str, float] = {}
         self._silences: dict[str, SilenceCause] = {}  # by node id; the node that was examined last comes last
 
     def observed(self) -> Observed:
-        lost = losses(self._store.history, self._clock.wall())
+        lost = count_recent_node_failures(self._store.history, self._clock.wall())
         return Observed(
             self._consensus.status(),
             has_expired=self._certificate_expiry() <= self._clock.wall(),
             has_just_started=self._has_just_started,
             losses=lost,
-            lost_at=times_of_losses(self._store.history, self._clock.wall()),
+            lost_at=times_of_recent_node_failures(self._store.history, self._clock.wall()),
             dates=self.dates.known(),
             undelivered=self.undelivered,
             stale_records=dict(self.stale_records),
@@ -116,7 +122,7 @@ class Observer:
             leadership = self._consensus.leadership()
             if leadership.is_leader or not leadership.leader_id or self._failing or number % FOLLOWER_ROUNDS == 0:
                 traffic, recent = await read(self._store.snapshot(), WINDOW), Traffic()
-                if has_errors(traffic):
+                if has_failed_requests(traffic):
                     traffic = choose_traffic_windows(traffic, await read(self._store.snapshot(), SHORT_WINDOW))
                     recent = await read(self._store.snapshot(), RECENT_WINDOW)
                 before, now = self._failing, self._clock.wall()
@@ -192,9 +198,10 @@ class Observer:
         silent = (
             node
             for node in nodes
-            if (node.id in lost or is_down_without_known_cause(node)) and not may_serve_original(snapshot, node)
+            if (node.id in lost or is_down_without_known_cause(node))
+            and not may_belong_to_original_swarm(snapshot, node)
         )
-        return {node.id: address for node in silent if (address := address_to_examine(node))}
+        return {node.id: address for node in silent if (address := address_to_probe(node))}
 
     async def findings(self) -> list[Finding]:
         """Computes the current findings with their dates, the most urgent first."""

@@ -15,10 +15,10 @@ from orchestrator.core.queries.stacks import services_of, stack_by_prefix, stack
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
-from orchestrator.core.volumes.homes import users_of
+from orchestrator.core.volumes.primary_nodes import services_using_volume
 from orchestrator.features.findings.causes import identity_of
 from orchestrator.features.findings.teams import HARMFUL_NODE_KINDS, INCOMPLETE_STATUS_KINDS
-from orchestrator.features.findings.workloads.images import image_subject
+from orchestrator.features.findings.workloads.images import image_name_in_findings
 
 _ROUTING_KINDS = ("no-proxy", "address-unheld", "address-doubled", "proxy-dns")  # of the swarm; they concern all routes
 
@@ -73,7 +73,10 @@ def findings_in_scope(
             case "volume" if scope.stack and stack_by_prefix(stacks, found.name) == scope.stack:
                 return True
             case "volume":
-                return any(each.spec.name in names for each in users_of(snapshot, volume_named(snapshot, found.name)))
+                return any(
+                    each.spec.name in names
+                    for each in services_using_volume(snapshot, volume_named(snapshot, found.name))
+                )
         return (found.type, found.name) in subjects
 
     return _chosen_findings_with_causes(findings, list(filter(concerns_scope, findings)))
@@ -90,7 +93,7 @@ def _objects_in_scope(snapshot: Snapshot, scope: Scope) -> set[tuple[str, str]]:
     ids = {service.id for service in scope.services}
     for image in catalog.table(snapshot):
         if any(each.id in ids for each in catalog.services_of(snapshot, image)):
-            subjects.add(("image", image_subject(snapshot, image)))
+            subjects.add(("image", image_name_in_findings(snapshot, image)))
     return subjects
 
 

@@ -12,7 +12,7 @@ from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.sight import Sight
+from orchestrator.core.teams.visibility import VisibilityFilter
 from orchestrator.features.findings.causes import with_listed_causes
 from orchestrator.features.findings.cluster.nodes import node_state_finding
 from orchestrator.features.findings.finding import CRITICAL, NOTE, most_urgent_first
@@ -38,11 +38,15 @@ def member_of(team: str) -> Peer:
     return Peer(team, Role.USER, "", teams=frozenset({team}))
 
 
-def with_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
+def assign_findings_to_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
     """Sets `team` in each finding to the team that sees its object, if any. Returns the same findings."""
-    sights = {name: Sight(snapshot, member_of(name)) for name in sorted(team.spec.name for team in snapshot.teams)}
+    visibilities = {
+        name: VisibilityFilter(snapshot, member_of(name)) for name in sorted(team.spec.name for team in snapshot.teams)
+    }
     for each in findings:
-        each.team = next((name for name, sight in sights.items() if sight.sees(each.type, each.name)), "")
+        each.team = next(
+            (name for name, visibility in visibilities.items() if visibility.sees(each.type, each.name)), ""
+        )
     return findings
 
 
@@ -54,13 +58,13 @@ def visible_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Pe
     of a finding, that finding is shown as a separate problem."""
     if not is_team_member(caller):
         return list(findings)
-    sight = Sight(snapshot, caller)
+    visibility = VisibilityFilter(snapshot, caller)
     own = (
         each
         for each in findings
-        if sight.sees(each.type, each.name) or (each.type, each.kind) in INCOMPLETE_STATUS_KINDS
+        if visibility.sees(each.type, each.name) or (each.type, each.kind) in INCOMPLETE_STATUS_KINDS
     )
-    seen = [*_node_findings_for_member(snapshot, findings, sight.view(), now), *own]
+    seen = [*_node_findings_for_member(snapshot, findings, visibility.view(), now), *own]
     return most_urgent_first(with_listed_causes(seen))
 
 

@@ -7,12 +7,12 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
-from orchestrator.core.queries.floating import election_of, why_not_candidate
+from orchestrator.core.queries.floating import floating_address_election, why_cannot_hold_floating_address
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.features.findings.routes.proxies import command_to_choose_proxies
 from orchestrator.features.forecast.simulation import Simulation
 from orchestrator.features.forecast.volumes import MORE_MANAGERS
-from orchestrator.features.https.records import dns_names
+from orchestrator.features.https.records import managed_dns_names
 
 
 def domain_effects(
@@ -34,8 +34,8 @@ def _proxy_outcome(simulation: Simulation) -> tuple[str, str, str]:
     """Whether visitors still reach a proxy: the outcome, the reason and the advice."""
     lost = [node for node in proxy_nodes(simulation.before) if simulation.is_lost(node.id)]
     left = [node for node in proxy_nodes(simulation.after) if node.status.state != types.NODE_STATE_DOWN]
-    floats = election_of(simulation.before) is not None
-    if not left or (floats and all(map(why_not_candidate, left))):
+    floats = floating_address_election(simulation.before) is not None
+    if not left or (floats and all(map(why_cannot_hold_floating_address, left))):
         return (
             NEEDS_PERSON,
             "no proxy node would be left for it",
@@ -43,7 +43,7 @@ def _proxy_outcome(simulation: Simulation) -> tuple[str, str, str]:
         )
     if any(node.description.proxy_addresses for node in lost):
         return RETURNS, "the floating address would move", ""
-    if lost and dns_names(simulation.before):
+    if lost and managed_dns_names(simulation.before):
         if simulation.has_quorum:
             return RETURNS, "its DNS records would change, which clients notice after their TTL", ""
         return NEEDS_PERSON, "no manager would change its DNS records", MORE_MANAGERS

@@ -21,7 +21,7 @@ def image_effects(simulation: Simulation) -> Iterator[Effect]:
         yield Effect(type="image", name=name, outcome=NEEDS_PERSON, reason="no other node keeps it", advice=advice)
 
 
-def failed_fetches(simulation: Simulation, services: Sequence[Service]) -> list[Effect]:
+def failed_pull_effects(simulation: Simulation, services: Sequence[Service]) -> list[Effect]:
     """Returns an effect for each image that a service would need after a failover, but that the new node has failed to pull."""
     effects: dict[str, Effect] = {}
     for service in services:

@@ -16,20 +16,20 @@ from swarm.v1.overview_pb2 import Maintenance, Shortage, SlowTask
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.disruption import BlockingSlot, slots_blocking_stop
 from orchestrator.core.controllers.drains import drained_tasks, is_being_replaced
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.controllers.rebalancing import plan_moves_away
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import missing_holder_count
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.priority import has_low_priority
-from orchestrator.core.queries.stopping_tasks import describe_deadline, grace_period_of, is_still_stopping
+from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, grace_period_of, is_still_stopping
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_ended, is_live
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.copies import can_receive
-from orchestrator.core.volumes.homes import copies_of, is_lost, report_of
+from orchestrator.core.volumes.copies import can_receive_volume
 from orchestrator.core.volumes.node_data import data_of_node
-from orchestrator.core.volumes.refusals import why_not_replace
+from orchestrator.core.volumes.primary_nodes import copies_of, is_primary_lost, volume_report_of
+from orchestrator.core.volumes.refusals import why_node_cannot_be_replaced
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.cluster.managers import lost_managers, voters
 from orchestrator.features.forecast.report import loss_scenario
@@ -37,7 +37,7 @@ from orchestrator.features.forecast.report import loss_scenario
 LONG_GRACE_PERIOD = 60.0  # seconds; with a longer one, a task should not keep its host's other services down
 
 
-def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Maintenance:
+def maintenance_status_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Maintenance:
     """The tasks and copies that the swarm lacks, and the reasons why the node must not stop yet.
 
     `now` is the wall-clock time."""
@@ -49,7 +49,7 @@ def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusSta
         remains=[*_describe_tasks_and_data_left(snapshot, node, now), *last_ones],
         is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
         voters=sorted(set(voters(consensus)) - lost_managers(consensus)),
-        refusal=why_not_replace(snapshot, node),
+        refusal=why_node_cannot_be_replaced(snapshot, node),
         slow_tasks=_tasks_with_long_grace_period(snapshot, node, now),
     )
 
@@ -67,13 +67,13 @@ def _tasks_with_long_grace_period(snapshot: Snapshot, node: types.Node, now: flo
             service=task.service_name,
             grace_period=duration(grace_period_of(snapshot, task)),
             is_leaving=is_stopping or is_being_replaced(snapshot, task),
-            limit=describe_deadline(snapshot, task, now) if is_stopping else "",
+            limit=describe_stop_deadline(snapshot, task, now) if is_stopping else "",
             target_id=targets.get(task.id, ""),
         )
 
 
 def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
-    counts, here = TaskCounts(snapshot), {task.service_id for task in snapshot.tasks.on_node(node.id)}
+    counts, here = TaskCounter(snapshot), {task.service_id for task in snapshot.tasks.on_node(node.id)}
     for service in sorted(snapshot.services, key=lambda each: each.spec.name):
         ready, required = counts.of(service).healthy, counts.of(service).expected
         if (missing := required - ready) > 0 and not is_job(service.spec):
@@ -84,17 +84,18 @@ def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
 
 
 def _missing_volume_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
-    others = sum(map(can_receive, snapshot.nodes)) - 1
+    others = sum(map(can_receive_volume, snapshot.nodes)) - 1
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda each: each.spec.name):
         home, wanted = volume.home, min(volume.spec.copies.count, others)
         current = sum(
-            can_receive(copy.node) and copy.held.generation == home.generation for copy in copies_of(snapshot, volume)
+            can_receive_volume(copy.node) and copy.held.generation == home.generation
+            for copy in copies_of(snapshot, volume)
         )
         if not home.node_id or wanted < 1:
             continue
-        if is_lost(snapshot, volume):
+        if is_primary_lost(snapshot, volume):
             problem = "has lost its node"
-        elif failure := report_of(snapshot.nodes[home.node_id], volume).problem:
+        elif failure := volume_report_of(snapshot.nodes[home.node_id], volume).problem:
             problem = f"was not copied: {failure}"
         elif current < wanted:
             problem = f"has {current} of {wanted} copies"
@@ -156,7 +157,7 @@ def _describe_tasks_and_data_left(snapshot: Snapshot, node: types.Node, now: flo
             yield f"{each.type} {each.name} is still on {node_name(node)}"
     for task in snapshot.tasks.on_node(node.id):
         if is_still_stopping(snapshot, task):
-            yield f"{name_of_task(task)} is still stopping on {node_name(node)} ({describe_deadline(snapshot, task, now)})"
+            yield f"{name_of_task(task)} is still stopping on {node_name(node)} ({describe_stop_deadline(snapshot, task, now)})"
         elif task.status.state >= types.TASK_STATE_ASSIGNED and not is_ended(task):
             why = f", because {staying[task.id]}" if staying.get(task.id) else ""
             yield f"{name_of_task(task)} still runs on {node_name(node)}{why}"

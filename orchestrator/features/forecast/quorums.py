@@ -13,7 +13,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Effect
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.core.queries.quorums import QuorumMember, majority_of, members_of
+from orchestrator.core.queries.quorums import QuorumMember, majority_of, members_of_quorum
 from orchestrator.features.forecast.simulation import Simulation
 from orchestrator.features.forecast.volumes import MORE_MANAGERS
 
@@ -24,7 +24,7 @@ def set_member_outcome(simulation: Simulation, quorum: Quorum, effect: Effect, v
     """Sets the outcome in `effect` for a service that is a member of a quorum.
 
     `volumes` has the effects on its lost volumes. The list is cleared if a majority still has their data."""
-    before, after = members_of(simulation.before, quorum), members_of(simulation.after, quorum)
+    before, after = members_of_quorum(simulation.before, quorum), members_of_quorum(simulation.after, quorum)
     needed, healthy = majority_of(len(before)), {each.name for each in after if each.is_healthy}
     kept = [
         each for each in before if each.is_healthy and each.name in healthy and not simulation.is_lost(each.node_id)

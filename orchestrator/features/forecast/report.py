@@ -13,10 +13,10 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.cluster.managers import lost_managers, voters
 from orchestrator.features.forecast.domains import domain_effects
-from orchestrator.features.forecast.images import failed_fetches, image_effects
+from orchestrator.features.forecast.images import failed_pull_effects, image_effects
 from orchestrator.features.forecast.services import service_effects
 from orchestrator.features.forecast.simulation import Simulation, change_to_mark_down
-from orchestrator.features.forecast.volumes import data_effects, lost_data
+from orchestrator.features.forecast.volumes import data_effects, data_on_lost_nodes
 
 _TYPES = ("domain", "service", "volume", "directory", "image")
 _SUMMARIES = {
@@ -65,14 +65,14 @@ def forecast(
     these images, and the unused volumes that a drain would not move."""
     simulation = Simulation(snapshot, {node.id for node in scenario.nodes}, now, has_quorum=scenario.keeps_quorum)
     (simulation.shut_down if scenario.shuts_down else simulation.run)(scenario.changes)
-    data = lost_data(simulation)
+    data = data_on_lost_nodes(simulation)
     effects = service_effects(simulation, services, data)
     effects += domain_effects(simulation, services, effects)
     named = {each.name for each in effects if each.type == "volume"}
     idle = [each for each in data if not each.services and each.name not in named and (each.must_leave or not is_brief)]
     others = [*data_effects(simulation, idle), *(() if is_brief else image_effects(simulation))]
     effects += (each for each in others if sees(each.type, each.name))
-    effects += failed_fetches(simulation, services)
+    effects += failed_pull_effects(simulation, services)
     effects.sort(key=_urgency_sort_key)
     nodes = sorted(map(node_name, scenario.nodes))
     return Forecast(nodes=nodes, keeps_quorum=scenario.keeps_quorum, effects=effects, refusal=scenario.refusal)

@@ -13,12 +13,12 @@ from swarm.v1.overview_pb2 import Effect
 
 from orchestrator.core.controllers.disruption import find_lasting_block
 from orchestrator.core.controllers.drains import find_drain_block
-from orchestrator.core.controllers.progress import TaskCounts
-from orchestrator.core.queries.node_filters import full_demand
-from orchestrator.core.services.update_defaults import clients_of, open_ports
+from orchestrator.core.controllers.progress import TaskCounter
+from orchestrator.core.queries.node_filters import all_node_requirements
+from orchestrator.core.services.update_defaults import client_ports_of_service, clients_of
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.copies import can_run
-from orchestrator.core.volumes.members import group_of
+from orchestrator.core.volumes.copies import can_run_tasks
+from orchestrator.core.volumes.members import cluster_members_of
 from orchestrator.core.volumes.node_data import NodeData
 from orchestrator.features.forecast.quorums import adjust_member_volume_effects, set_member_outcome
 from orchestrator.features.forecast.simulation import Simulation, missing_image
@@ -29,7 +29,7 @@ def service_effects(
     simulation: Simulation, services: Sequence[types.Service], data: Sequence[NodeData]
 ) -> list[Effect]:
     """The effects on the services, and on the lost `data` that they need."""
-    before, after = TaskCounts(simulation.before), TaskCounts(simulation.after)
+    before, after = TaskCounter(simulation.before), TaskCounter(simulation.after)
     effects: dict[str, Effect] = {}
     volumes: dict[str, Effect] = {}
     for service in services:
@@ -38,7 +38,7 @@ def service_effects(
         lost = data_effects(simulation, [each for each in data if service.spec.name in each.services])
         is_idle = service.stopped or not (service.spec.schedule.cron or before.of(service).expected)
         quorum = quorum_of(service.spec)
-        peers = group_of(simulation.before, service.spec) if lost or quorum else []
+        peers = cluster_members_of(simulation.before, service.spec) if lost or quorum else []
         if peers:
             stay = (
                 each for peer in peers for each in simulation.after.services.named(peer.name) if after.of(each).healthy
@@ -61,8 +61,8 @@ def _set_service_outcome(
         effect.outcome, effect.reason = UNKNOWN, "the forecast needed too many steps"
         return
     if is_job(service.spec):
-        demand = full_demand(simulation.after, service.id, service.spec.task)
-        runs = simulation.has_quorum and any(can_run(node, [demand]) for node in simulation.after.nodes)
+        demand = all_node_requirements(simulation.after, service.id, service.spec.task)
+        runs = simulation.has_quorum and any(can_run_tasks(node, [demand]) for node in simulation.after.nodes)
         runs = runs and not missing_image(simulation.after, service.spec.task)
     elif not effect.ready_before and not volumes:
         effect.outcome, effect.reason = UNKNOWN, "it has no ready task now"
@@ -167,7 +167,7 @@ class _ClientGuesser:
 
         A service that listens only inside the swarm presumably has a client, whose image may contain its address. Each
         network is yielded once for each outcome, because repeating an outcome changes nothing."""
-        if needed.spec.routes or needed.spec.ports or not open_ports(self._snapshot, needed):
+        if needed.spec.routes or needed.spec.ports or not client_ports_of_service(self._snapshot, needed):
             return
         for place in self._stack_networks(needed):
             if (place, cause.outcome) not in self._yielded:

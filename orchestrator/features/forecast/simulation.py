@@ -14,7 +14,7 @@ from swarm.specs.containers.task_parts import image_users
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers import ControlCore
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import ImageHolders
 from orchestrator.core.queries.stopping_tasks import is_still_stopping, stop_deadline
@@ -23,7 +23,7 @@ from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.core.store.states import is_ended, is_serving, is_wanted
 from orchestrator.core.store.task_table import slot_key
 from orchestrator.core.volumes.contents import contents_reported_by
-from orchestrator.core.volumes.homes import report_of, volumes_with_primary
+from orchestrator.core.volumes.primary_nodes import volume_report_of, volumes_with_primary
 
 SIMULATED_TIME = 600.0  # seconds that are simulated after the longest failover time
 MAX_ROUNDS = 1000
@@ -45,7 +45,7 @@ def missing_image(snapshot: Snapshot, spec: types.TaskSpec) -> str:
 
     A node that runs an image can send it too."""
     for used in image_users(spec):
-        if not used.image_in_swarm or catalog.holders_of(snapshot, used.image_digest):
+        if not used.image_in_swarm or catalog.nodes_that_can_send(snapshot, used.image_digest):
             continue
         running = (
             task
@@ -146,7 +146,7 @@ class Simulation:
         self.after, effects = apply_changes(self.after, changes, Stamp(self.after.index + 1, timestamp(self.now)))
         self._core.touch(self.after, effects)
         self._changed.update(each.id for each in effects if each.kind is kinds.TASK)
-        counts = TaskCounts(self.after)
+        counts = TaskCounter(self.after)
         for service_id in {task.service_id for task in map(self.after.tasks.get, self._changed) if task}:
             service = self.after.services.get(service_id)
             if service is not None and not counts.of(service).healthy:
@@ -189,7 +189,7 @@ class Simulation:
                 held.settled.CopyFrom(home.leaving_since)
             target = copy_of(self.after.nodes[home.next_node_id])
             sender = copy_of(self.after.nodes[home.node_id])
-            if report_of(target, volume) == held and report_of(sender, volume).compared_with == target.id:
+            if volume_report_of(target, volume) == held and volume_report_of(sender, volume).compared_with == target.id:
                 continue
             others = [each for each in target.description.volumes if each.name != name]
             target.description.ClearField("volumes")
@@ -200,9 +200,9 @@ class Simulation:
                     copied = target.description.contents[-1]
                     copied.volume_id, copied.generation = volume.id, home.generation
                     copied.contents_at.CopyFrom(held.contents_at)
-            if not report_of(sender, volume).name:  # the volume had no primary node before this move
+            if not volume_report_of(sender, volume).name:  # the volume had no primary node before this move
                 sender.description.volumes.add(name=name, volume_id=volume.id, generation=home.generation)
-            sent = report_of(sender, volume)
+            sent = volume_report_of(sender, volume)
             sent.problem, sent.compared_with = "", target.id
             return [Update(target), Update(sender)]
         return []

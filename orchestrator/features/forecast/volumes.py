@@ -17,21 +17,21 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
-from orchestrator.core.queries.advice import node_reference, origin_of
+from orchestrator.core.queries.advice import node_reference, origin_of_settings
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.homes import (
+from orchestrator.core.volumes.members import cluster_members_of
+from orchestrator.core.volumes.node_data import NodeData, data_of_node
+from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
     copies_of,
     has_slot_volumes,
-    is_lost,
+    is_primary_lost,
     max_recent_copy_age,
     newest_copy,
-    report_of,
-    users_of,
+    services_using_volume,
+    volume_report_of,
 )
-from orchestrator.core.volumes.members import group_of
-from orchestrator.core.volumes.node_data import NodeData, data_of_node
 from orchestrator.core.volumes.sets import volumes_with_later_writes
 from orchestrator.core.volumes.slots import nodes_last_using_volume
 from orchestrator.features.findings.storage.remedies import command_to_set_copies
@@ -40,7 +40,7 @@ from orchestrator.features.forecast.simulation import Simulation
 MORE_MANAGERS = "add managers, so that a majority is left: " + swarmctl("node promote NODE")
 
 
-def lost_data(simulation: Simulation) -> list[NodeData]:
+def data_on_lost_nodes(simulation: Simulation) -> list[NodeData]:
     """The volumes and host directories on the lost nodes."""
     lost = (simulation.before.nodes[node_id] for node_id in sorted(simulation.node_ids) if simulation.is_lost(node_id))
     return [each for node in lost for each in data_of_node(simulation.before, node)]
@@ -123,7 +123,7 @@ def _record_writes_missing_from_copy(
     Nodes report the time of a copy only every REPORT_INTERVAL seconds. So a copy that is on time is assumed to lack the
     writes of one copy interval, whatever time its report has."""
     _record_lost_writes(simulation, effect, contents_at)
-    report = report_of(simulation.before.nodes.get(volume.home.node_id), volume)
+    report = volume_report_of(simulation.before.nodes.get(volume.home.node_id), volume)
     interval = max(seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, seconds_of(report.shortest_interval))
     if _is_being_copied(simulation, volume) and effect.lost_seconds <= REPORT_INTERVAL + 2 * interval:
         effect.lost_seconds = math.ceil(interval)
@@ -131,9 +131,9 @@ def _record_writes_missing_from_copy(
 
 def _is_being_copied(simulation: Simulation, volume: types.Volume) -> bool:
     """Whether the volume's primary node makes copies, and reports no failure."""
-    if not volume.spec.copies.count or is_lost(simulation.before, volume):
+    if not volume.spec.copies.count or is_primary_lost(simulation.before, volume):
         return False
-    return not report_of(simulation.before.nodes[volume.home.node_id], volume).problem
+    return not volume_report_of(simulation.before.nodes[volume.home.node_id], volume).problem
 
 
 def _awaits_first_copy(simulation: Simulation, volume: types.Volume) -> bool:
@@ -158,9 +158,9 @@ def _advice_to_fail_over_together(simulation: Simulation, volume: types.Volume, 
 
     `ahead` is a volume that would otherwise keep later writes."""
     before, name = simulation.before, ahead.spec.name
-    user = min(users_of(before, ahead), key=lambda each: each.spec.name)
+    user = min(services_using_volume(before, ahead), key=lambda each: each.spec.name)
     is_apart = nodes_last_using_volume(before, user, name) != {volume.home.node_id}
-    if group_of(before, user.spec) or (is_apart and has_slot_volumes(user.spec.task)):
+    if cluster_members_of(before, user.spec) or (is_apart and has_slot_volumes(user.spec.task)):
         return f"keep data that must match {name} in that service, or in an object store"
     if is_apart:
         node = node_reference(before, before.nodes[volume.home.node_id])
@@ -168,7 +168,7 @@ def _advice_to_fail_over_together(simulation: Simulation, volume: types.Volume, 
     for each in (volume, ahead):
         if each.spec.copies.before:
             command = swarmctl("volume update --before {} --after {} {}", "", "", each.spec.name)
-            command = origin_of(before, each.spec.labels).lasting(command)
+            command = origin_of_settings(before, each.spec.labels).lasting(command)
             return f"remove the --before and --after commands, so that both are copied at one instant: {command}"
     return _advice_to_enable_failover(simulation, ahead)
 

@@ -44,7 +44,7 @@ def create_missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
     return [Update(changed)]
 
 
-def issue(keys: SiteKeys, domains: Iterable[str], now: float) -> dict[str, Issued]:
+def issue_certificates(keys: SiteKeys, domains: Iterable[str], now: float) -> dict[str, Issued]:
     """Makes a new key for each domain, and signs its certificate with the internal CA. Returns both by domain."""
     ca = x509.load_pem_x509_certificate(keys.ca_pem)
     ca_key = serialization.load_pem_private_key(keys.ca_key_pem, None)

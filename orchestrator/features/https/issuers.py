@@ -19,22 +19,22 @@ _PRIVATE_ENDINGS = (
 )  # fmt: skip
 
 
-def directory_of(spec: AcmeSpec, *, in_lab: bool) -> str:
+def acme_directory_url(spec: AcmeSpec, *, in_lab: bool) -> str:
     """Returns the URL of the swarm's ACME authority, or "" if it has none.
 
     A lab (a test swarm on one machine) never uses a public authority, even if it was restored from the snapshot of a
     real swarm."""
     url = spec.directory or LETS_ENCRYPT
-    return "" if url == OFF or (in_lab and not is_private(host_of(url))) else url
+    return "" if url == OFF or (in_lab and not is_private_host(issuer_host(url))) else url
 
 
-def issuer_of(domain: str, directory: str) -> str:
+def default_issuer(domain: str, directory: str) -> str:
     """Returns the default issuer of a domain: the ACME authority at `directory` for a public name, and otherwise the
     internal CA."""
-    return directory if directory and not is_private(domain) else INTERNAL
+    return directory if directory and not is_private_host(domain) else INTERNAL
 
 
-def is_private(host: str) -> bool:
+def is_private_host(host: str) -> bool:
     """Whether the host is a private IP address, or a name that public DNS cannot have, such as `shop.test` or `db`."""
     try:
         return not ipaddress.ip_address(host).is_global
@@ -42,7 +42,7 @@ def is_private(host: str) -> bool:
         return "." not in host or host.endswith(_PRIVATE_ENDINGS)
 
 
-def host_of(issuer: str) -> str:
+def issuer_host(issuer: str) -> str:
     """Returns the name under which users see an issuer: the host of its URL, or the issuer itself if that is no URL."""
     return urlsplit(issuer).hostname or issuer
 

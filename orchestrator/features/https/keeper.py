@@ -23,8 +23,8 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.features.https import internal_ca, orders
-from orchestrator.features.https.issuers import directory_of
-from orchestrator.features.https.upkeep import acme_spec, dns_secret, upkeep
+from orchestrator.features.https.issuers import acme_directory_url
+from orchestrator.features.https.upkeep import acme_spec, dns_secret, reconcile_certificates
 
 log = logging.getLogger(__name__)
 
@@ -37,10 +37,12 @@ MAX_CHECKS = 64  # domains in one process
 CHECK_TIMEOUT = 600.0  # seconds
 ORDER_TIMEOUT = 2700.0  # seconds; a DNS provider may take 30 minutes
 
-type Client = Callable[[AcmeJob], Awaitable[Mapping[str, AcmeResult]]]  # the results are by domain; raises SwarmError
+type AcmeClient = Callable[
+    [AcmeJob], Awaitable[Mapping[str, AcmeResult]]
+]  # the results are by domain; raises SwarmError
 
 
-async def run_client(job: AcmeJob) -> Mapping[str, AcmeResult]:
+async def run_acme_client(job: AcmeJob) -> Mapping[str, AcmeResult]:
     """Runs the ACME client for one job in a child process, and returns its results by domain.
 
     The client's libraries block, and would take memory for as long as the manager runs."""
@@ -49,7 +51,7 @@ async def run_client(job: AcmeJob) -> Mapping[str, AcmeResult]:
     return AcmeResults.FromString((await run(command, stdin=job.SerializeToString(), timeout=timeout)).stdout).domains
 
 
-def new_job(snapshot: Snapshot, directory: str, *, order: bool) -> AcmeJob:
+def new_acme_job(snapshot: Snapshot, directory: str, *, order: bool) -> AcmeJob:
     """Returns a job for the ACME client with the swarm's settings and account. The caller adds the domains."""
     keys, secret = require_cluster(snapshot).site_keys, dns_secret(snapshot)
     job = AcmeJob(spec=acme_spec(snapshot), order=order, account_key_pem=keys.acme_key_pem)
@@ -66,7 +68,7 @@ class CertificateKeeper:
     clock: Clock
     ids: IdSource
     in_lab: bool
-    client: Client = run_client
+    client: AcmeClient = run_acme_client
 
     async def run(self) -> None:
         """Checks domains and orders their certificates, until cancelled."""
@@ -96,7 +98,7 @@ class CertificateKeeper:
         )
 
     def _directory_url(self, snapshot: Snapshot) -> str:
-        return directory_of(acme_spec(snapshot), in_lab=self.in_lab)
+        return acme_directory_url(acme_spec(snapshot), in_lab=self.in_lab)
 
     @staticmethod
     async def _retry_write[T](write: Callable[[], Awaitable[T]]) -> T:
@@ -124,8 +126,8 @@ class CertificateKeeper:
 
     def _decide_upkeep(self, snapshot: Snapshot) -> list[Change]:
         now = self.clock.wall()
-        sign = partial(internal_ca.issue, require_cluster(snapshot).site_keys, now=now)
-        return upkeep(snapshot, self._directory_url(snapshot), now, sign=sign, ids=self.ids)
+        sign = partial(internal_ca.issue_certificates, require_cluster(snapshot).site_keys, now=now)
+        return reconcile_certificates(snapshot, self._directory_url(snapshot), now, sign=sign, ids=self.ids)
 
     def _new_job_for(self, domains: Iterable[str], *, order: bool) -> AcmeJob:
         """Returns a job for the ACME client that checks or orders these domains.
@@ -133,7 +135,7 @@ class CertificateKeeper:
         It leaves out the domains whose issuer is no longer the swarm's authority, so the client never calls another
         authority."""
         snapshot = self.store.snapshot()
-        job = new_job(snapshot, self._directory_url(snapshot), order=order)
+        job = new_acme_job(snapshot, self._directory_url(snapshot), order=order)
         for each in map(snapshot.table(kinds.SITE_CERTIFICATE).by_name, domains):
             if each is not None and each.wanted_issuer == job.spec.directory:
                 may_ask = each.issuer == job.spec.directory and not each.HasField("failure")

@@ -22,7 +22,7 @@ from orchestrator.core.identity.authority import DAY
 from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, wildcard_of
-from orchestrator.features.https.upkeep import RATE_LIMIT, end_backoff, install
+from orchestrator.features.https.upkeep import RATE_LIMIT, install_certificate, reset_backoff
 
 MINUTE, HOUR, WEEK = 60.0, 3600.0, 7 * DAY
 # Hourly while users set a site up. Then daily, because Let's Encrypt pauses a name that keeps failing.
@@ -131,7 +131,7 @@ def record_check_result(certificate: SiteCertificate, result: AcmeResult, now: f
         certificate.ClearField("check")
         certificate.unchecked_address = result.unchecked_address
         if is_mended and certificate.HasField("failure"):  # the same fault may have failed the last order
-            end_backoff(certificate, now)
+            reset_backoff(certificate, now)
     if _is_renewal(certificate) and 0 < result.renew < seconds_of(certificate.renew_at):
         certificate.renew_at.CopyFrom(timestamp(result.renew))
 
@@ -177,7 +177,7 @@ def _rate_limited_until(snapshot: Snapshot, certificate: SiteCertificate, order:
 def record_order_result(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
     """Writes the result of an order into the certificate. A failure keeps the current chain."""
     if result.HasField("issued"):
-        install(certificate, result.issued, certificate.wanted_issuer, now)
+        install_certificate(certificate, result.issued, certificate.wanted_issuer, now)
         certificate.ClearField("failure")
         certificate.failures = 0
         return
@@ -231,5 +231,5 @@ def renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Change]:
         raise ResourceExhausted(f"{domain} cannot be ordered before {until}: {stored.failure.problem}")
     changed = copy_of(stored)
     changed.renew_at.CopyFrom(timestamp(now))
-    end_backoff(changed, now)
+    reset_backoff(changed, now)
     return [Update(changed)]

@@ -22,7 +22,7 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, Store, kinds
 from orchestrator.core.store.rounds import Rounds
-from orchestrator.features.https.keeper import Client, run_client
+from orchestrator.features.https.keeper import AcmeClient, run_acme_client
 from orchestrator.features.https.upkeep import acme_spec, dns_secret
 
 log = logging.getLogger(__name__)
@@ -35,7 +35,7 @@ REFRESH_PERIOD, RETRY_PERIOD = 600.0, 60.0  # seconds between two updates with t
 type Results = Mapping[str, Sequence[bool]]  # of the last checks, by address
 
 
-def dns_names(snapshot: Snapshot) -> Sequence[str]:
+def managed_dns_names(snapshot: Snapshot) -> Sequence[str]:
     """Returns the names whose DNS records the swarm manages.
 
     A swarm that was restored on a new host manages none until `swarm resume`, because the records may still lead to the
@@ -55,7 +55,7 @@ def desired_records(names: Sequence[str], results: Results, known: Collection[st
     return ProxyRecords(names=names, healthy=sorted(healthy), unwanted=sorted([*failed, *others]))
 
 
-async def is_healthy(address: str, port: int = PROXY_PORTS[0]) -> bool:
+async def is_proxy_healthy(address: str, port: int = PROXY_PORTS[0]) -> bool:
     from swarm.http import client
 
     url = f"http://{join_address(address, port)}{HEALTH_PATH}"
@@ -68,7 +68,7 @@ async def is_healthy(address: str, port: int = PROXY_PORTS[0]) -> bool:
 
 
 @dataclass(eq=False)
-class RecordKeeper:
+class DnsRecordKeeper:
     """Keeps the DNS records of `--proxy-dns` up to date.
 
     `problems` gets an entry for each name whose last update has failed."""
@@ -77,8 +77,8 @@ class RecordKeeper:
     clock: Clock
     problems: dict[str, SiteProblem]
     _: KW_ONLY
-    client: Client = run_client
-    check: Callable[[str], Awaitable[bool]] = is_healthy
+    client: AcmeClient = run_acme_client
+    check: Callable[[str], Awaitable[bool]] = is_proxy_healthy
     pause: Callable[[float], Awaitable[None]] = sleep_about
 
     async def run(self) -> None:
@@ -91,7 +91,7 @@ class RecordKeeper:
         while True:
             await rounds.wait()
             results = await self._check_proxies(results)
-            if not (names := dns_names(self.store.snapshot())):
+            if not (names := managed_dns_names(self.store.snapshot())):
                 continue
             snapshot = self.store.snapshot()
             current = {address for node in snapshot.nodes for address in public_addresses(node)}
@@ -109,7 +109,7 @@ class RecordKeeper:
     async def _check_proxies(self, before: Results) -> Results:
         """Checks each proxy once. Returns the latest results for each address, including those from `before`."""
         snapshot = self.store.snapshot()
-        if not dns_names(snapshot):
+        if not managed_dns_names(snapshot):
             return {}
         cluster = require_cluster(snapshot)
         addresses = sorted(

@@ -6,21 +6,23 @@ from swarm.v1.site_certificates_pb2 import SiteProblem
 
 from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
 from orchestrator.core.store import Snapshot
-from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, issuer_of
-from orchestrator.features.https.keeper import Client, new_job, run_client
+from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, default_issuer
+from orchestrator.features.https.keeper import AcmeClient, new_acme_job, run_acme_client
 
 
-async def try_order(snapshot: Snapshot, domain: str, directory: str, client: Client = run_client) -> SiteProblem:
+async def order_test_certificate(
+    snapshot: Snapshot, domain: str, directory: str, client: AcmeClient = run_acme_client
+) -> SiteProblem:
     """Checks the domain and orders a test certificate. Returns the problem, which is empty after a success. Raises
     SwarmError.
 
     For Let's Encrypt it uses the staging service, which has separate rate limits."""
     if is_on_standby(snapshot.cluster):
         raise FailedPrecondition(ON_STANDBY)
-    if issuer_of(domain, directory) == INTERNAL:
+    if default_issuer(domain, directory) == INTERNAL:
         raise FailedPrecondition(f"no ACME authority signs {domain}; name a public domain, and check --acme-directory")
     for order in (False, True):  # our own check explains more than the authority does
-        job = new_job(snapshot, STAGING_DIRECTORY if directory == LETS_ENCRYPT else directory, order=order)
+        job = new_acme_job(snapshot, STAGING_DIRECTORY if directory == LETS_ENCRYPT else directory, order=order)
         job.chains[domain] = b""
         result = (await client(job))[domain]
         if result.HasField("problem"):

@@ -12,7 +12,7 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.core.identity.authority import DAY
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.features.https.issuers import INTERNAL, host_of
+from orchestrator.features.https.issuers import INTERNAL, issuer_host
 from orchestrator.features.https.orders import DEAD_ADDRESS, DNS_RECORD, ORDER_FAILED, certificate_in_use
 from orchestrator.features.https.upkeep import RATE_LIMIT, certificate_routes
 
@@ -68,7 +68,7 @@ def _state_of_swarm_certificate(certificate: SiteCertificate, now: float) -> Cer
     name, expires_at = certificate.spec.name, seconds_of(certificate.expires_at)
     is_issued, left = certificate.issuer == certificate.wanted_issuer, expires_at - now
     found = CertificateState(
-        host_of(certificate.wanted_issuer), VALID if is_issued else PENDING, name, expires_at if is_issued else 0.0
+        issuer_host(certificate.wanted_issuer), VALID if is_issued else PENDING, name, expires_at if is_issued else 0.0
     )
     # A dead address can explain a failed validation, but not an outage or a rate limit.
     is_unrelated = certificate.check.kind == DEAD_ADDRESS and certificate.failure.kind not in ("", ORDER_FAILED)

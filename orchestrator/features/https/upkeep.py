@@ -21,7 +21,7 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.features.https.internal_ca import VALIDITY
-from orchestrator.features.https.issuers import INTERNAL, issuer_of, wildcard_of
+from orchestrator.features.https.issuers import INTERNAL, default_issuer, wildcard_of
 
 SHORT_LIFE = 10 * DAY  # such a certificate is renewed with half of its life left, others with a third
 RATE_LIMIT = "rate-limit"  # the kind of a failure whose delay nothing shortens
@@ -29,7 +29,9 @@ RATE_LIMIT = "rate-limit"  # the kind of a failure whose delay nothing shortens
 type Sign = Callable[[Iterable[str]], Mapping[str, Issued]]  # with the internal CA, by domain
 
 
-def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: IdSource) -> list[Change]:
+def reconcile_certificates(
+    snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: IdSource
+) -> list[Change]:
     """Returns the changes that create, renew and remove certificates, as far as that needs no call to an ACME authority.
 
     `directory` is the URL of the swarm's ACME authority, or empty."""
@@ -43,7 +45,7 @@ def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: I
         stored = table.by_name(domain)
         changed = copy_of(stored) if stored else SiteCertificate(id=ids(), spec=SiteCertificateSpec(name=domain))
         if domain in issued:
-            install(changed, issued[domain], INTERNAL, now)
+            install_certificate(changed, issued[domain], INTERNAL, now)
         _mark_in_use(changed, issuer, settings, now)
         if changed != stored:
             changes.append(Update(changed) if stored else Create(changed))
@@ -62,7 +64,7 @@ def _mark_in_use(certificate: SiteCertificate, issuer: str, settings_digest: str
             certificate.ClearField(field)
     if issuer != INTERNAL and (certificate.wanted_issuer, certificate.settings_digest) != (issuer, settings_digest):
         certificate.settings_digest = settings_digest
-        end_backoff(certificate, now)
+        reset_backoff(certificate, now)
     certificate.wanted_issuer, certificate.in_use = issuer, True
 
 
@@ -84,7 +86,7 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
     A wildcard whose own route was removed continues to cover them, because separate orders could exceed the authority's
     rate limits."""
     routed = {
-        domain: INTERNAL if route.issuer == ROUTE_ISSUER_INTERNAL else issuer_of(domain, directory)
+        domain: INTERNAL if route.issuer == ROUTE_ISSUER_INTERNAL else default_issuer(domain, directory)
         for domain, route in certificate_routes(snapshot).items()
         if not route.certificate.name
     }
@@ -117,7 +119,7 @@ def certificate_routes(snapshot: Snapshot) -> dict[str, Route]:
     }
 
 
-def install(certificate: SiteCertificate, issued: Issued, issuer: str, now: float) -> None:
+def install_certificate(certificate: SiteCertificate, issued: Issued, issuer: str, now: float) -> None:
     """Puts the issued chain and key into `certificate`, and sets its issuer, expiry and renewal time."""
     life = issued.expires - now
     certificate.chain_pem, certificate.private_key_pem = issued.chain_pem, issued.private_key_pem
@@ -126,7 +128,7 @@ def install(certificate: SiteCertificate, issued: Issued, issuer: str, now: floa
     certificate.renew_at.CopyFrom(timestamp(issued.expires - life / (2 if life < SHORT_LIFE else 3)))
 
 
-def end_backoff(certificate: SiteCertificate, now: float) -> None:
+def reset_backoff(certificate: SiteCertificate, now: float) -> None:
     """Resets the backoff, so that the next order may follow a new check at once. The delay of a rate limit stays."""
     certificate.failures = 0
     if certificate.failure.kind != RATE_LIMIT or seconds_of(certificate.retry_at) < now:

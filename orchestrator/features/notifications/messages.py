@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Notice
 
-from orchestrator.features.notifications.settling import SettledChanges
+from orchestrator.features.notifications.settling import ProblemChanges
 
 MAX_LINES = 20  # problems in the text; the lists hold all
 MAX_TEXT = 500  # characters of one problem
@@ -21,7 +21,7 @@ _GOOGLE_CHAT = "chat.googleapis.com"
 _DISCORD_LENGTH, _GOOGLE_CHAT_LENGTH = 2000, 4096  # of a message
 
 
-def changes_message(swarm: str, changes: SettledChanges) -> bytes:
+def changes_message(swarm: str, changes: ProblemChanges) -> bytes:
     """Returns the JSON message that reports which problems appeared and which are resolved."""
     lines = [f"{'🔴' if each.severity == 'critical' else '🟠'} {_chat_line(each)}" for each in changes.appeared]
     lines += [f"🟢 over: {_chat_line(each).partition(': ')[0]}" for each in changes.over]
@@ -41,7 +41,7 @@ def text_message(swarm: str, lines: Sequence[str], **more: Any) -> bytes:
     return json.dumps({"text": text, "swarm": swarm, **more}, ensure_ascii=False).encode()
 
 
-def for_receiver(url: str, message: bytes) -> bytes:
+def format_for_receiver(url: str, message: bytes) -> bytes:
     """Adapts the message to the chat service at `url`. Google Chat refuses unknown fields, and Discord has its own field
     names."""
     parts, text = urlsplit(url), json.loads(message)["text"]

@@ -35,7 +35,7 @@ from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.teams import member_of, visible_findings
 from orchestrator.features.notifications import messages, webhook
-from orchestrator.features.notifications.settling import Debouncer, SettledChanges, problems_to_report
+from orchestrator.features.notifications.settling import Debouncer, ProblemChanges, problems_to_report
 
 log = logging.getLogger(__name__)
 
@@ -82,7 +82,7 @@ class Notifier:
     # -------------------------------------------------------------------------------------------------- settings
 
     async def _send(self, url: str, message: bytes) -> None:
-        await self.post(url, messages.for_receiver(url, message))
+        await self.post(url, messages.format_for_receiver(url, message))
 
     async def test(self, url: str, team: str = "") -> str:
         """Sends a test message to `url`, or to the current receiver of the team or the swarm, and returns the receiver's name.
@@ -108,7 +108,7 @@ class Notifier:
             await self.transactions.update(
                 lambda state: _set_notifications(_webhook_owner(state, team), types.Notifications(url=url))
             )
-        return webhook.receiver(chosen)
+        return webhook.redacted_url(chosen)
 
     async def stop(self, team: str = "") -> None:
         """Removes the webhook of the team, or of the swarm if `team` is empty. Raises NotFound."""
@@ -162,7 +162,7 @@ class Notifier:
         receiver.failure = ""
         await self._store_notices(receiver)
 
-    def _updated_notices(self, known: dict[Key, types.Notice], changes: SettledChanges) -> dict[Key, types.Notice]:
+    def _updated_notices(self, known: dict[Key, types.Notice], changes: ProblemChanges) -> dict[Key, types.Notice]:
         over = set(map(key_of, changes.over))
         left = {key: notice for key, notice in known.items() if key not in over}
         for found in changes.appeared:

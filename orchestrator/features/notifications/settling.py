@@ -28,7 +28,7 @@ def problems_to_report(findings: Iterable[Finding]) -> dict[Key, Finding]:
     return found
 
 
-class SettledChanges(NamedTuple):
+class ProblemChanges(NamedTuple):
     appeared: list[Finding]
     over: list[Notice]
 
@@ -39,7 +39,7 @@ class Debouncer:
 
     _since: dict[Key, float] = field(default_factory=dict)
 
-    def changes(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> SettledChanges:
+    def changes(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> ProblemChanges:
         """Returns the problems that are new or resolved, once one of them has been so for `DEBOUNCE_DELAY`.
 
         The others are included if they have lasted half as long, so that one incident makes one message. `found` has the
@@ -50,9 +50,9 @@ class Debouncer:
             for key in found.keys() ^ known.keys()
         }
         if not any(now - since >= DEBOUNCE_DELAY for since in self._since.values()):
-            return SettledChanges([], [])
+            return ProblemChanges([], [])
         reported = {key for key, since in self._since.items() if now - since >= DEBOUNCE_DELAY / 2}
-        return SettledChanges(
+        return ProblemChanges(
             [finding for key, finding in found.items() if key in reported],
             [notice for key, notice in known.items() if key in reported],
         )

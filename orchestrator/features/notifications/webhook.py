@@ -1,6 +1,6 @@
 """Sends JSON to a URL: one POST, without redirects, within a deadline.
 
-The URL of a webhook often is its password. So errors and logs name only scheme and host (`receiver`).
+The URL of a webhook often is its password. So errors and logs name only scheme and host (`redacted_url`).
 """
 
 import asyncio
@@ -33,7 +33,7 @@ def check_url(url: str) -> None:
         )
 
 
-def receiver(url: str) -> str:
+def redacted_url(url: str) -> str:
     """The URL without what may be secret: `https://chat.example/…`."""
     parts = urlsplit(url)
     return f"{parts.scheme}://{parts.netloc}{'/…' if parts.path.strip('/') or parts.query else ''}"
@@ -50,12 +50,12 @@ async def post(url: str, body: bytes, timeout: float = TIMEOUT) -> None:
                 "POST", url, {"Content-Type": "application/json; charset=utf-8"}, body, max_body=0
             )
     except TimeoutError:
-        raise Unavailable(f"{receiver(url)} did not answer within {timeout:g} s") from None
+        raise Unavailable(f"{redacted_url(url)} did not answer within {timeout:g} s") from None
     except http.NotHttp:
-        raise Unavailable(f"{receiver(url)} does not speak HTTP") from None
+        raise Unavailable(f"{redacted_url(url)} does not speak HTTP") from None
     except http.HttpError as error:
-        raise Unavailable(f"{receiver(url)} cannot be reached: {error}") from None
+        raise Unavailable(f"{redacted_url(url)} cannot be reached: {error}") from None
     if 300 <= response.status < 400:
-        raise Unavailable(f"{receiver(url)} redirects to another address (HTTP {response.status}); use that one")
+        raise Unavailable(f"{redacted_url(url)} redirects to another address (HTTP {response.status}); use that one")
     if not 200 <= response.status < 300:
-        raise Unavailable(f"{receiver(url)} refused the message (HTTP {response.status})")
+        raise Unavailable(f"{redacted_url(url)} refused the message (HTTP {response.status})")

@@ -14,10 +14,10 @@ from swarm.v1.stacks_pb2 import StackRequest as Request
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.store import Change, Snapshot, copy_of, kinds, merge_changes
-from orchestrator.core.teams.sources import user_of
-from orchestrator.features.delivery.releases.history import ReleaseHistory, changes_to_save, stack_changes
-from orchestrator.features.delivery.requests.bases import record_base
-from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.core.teams.sources import user_name_of_source
+from orchestrator.features.delivery.releases.history import ReleaseHistory, changes_to_save, changes_to_save_stack
+from orchestrator.features.delivery.requests.bases import record_spec_checksums
+from orchestrator.features.delivery.requests.ledger import RequestLedger
 from orchestrator.features.delivery.requests.pushes import STATES, is_open
 from orchestrator.features.delivery.requests.states import release_or_rehearsal_of
 
@@ -42,12 +42,12 @@ def migrate_requests(snapshot: Snapshot, name: str, now: float, ids: IdSource) -
     del stack.requests[:]
     stack.requests.extend(requests)
     changes = [
-        *stack_changes(snapshot, name, stack, ids),
+        *changes_to_save_stack(snapshot, name, stack, ids),
         *(changes_to_save(stored_source, source) if stored_source else ()),
     ]
     if not changes:
         return []
-    return merge_changes([*changes, *chain(*Ledger(snapshot.with_changes(changes), name).commits(ids))])
+    return merge_changes([*changes, *chain(*RequestLedger(snapshot.with_changes(changes), name).commits(ids))])
 
 
 def _complete(snapshot: Snapshot, name: str, requests: list[Request], source: Source) -> None:
@@ -73,7 +73,7 @@ def _link(request: Request, record: Release) -> None:
 
 
 def _request_of(requests: list[Request], source: Source, deployment: Deployment) -> Request:
-    taken, user = {each.request for each in source.status.deployments}, user_of(source)
+    taken, user = {each.request for each in source.status.deployments}, user_name_of_source(source)
     for each in reversed(requests):
         is_later = each.created_at.ToNanoseconds() >= deployment.started_at.ToNanoseconds()
         if (each.user, each.commit) == (user, deployment.commit) and is_later and each.number not in taken:
@@ -111,7 +111,7 @@ def _add_base(snapshot: Snapshot, name: str, request: Request, now: float, ids: 
     rehearsal = next((each for each in open_rehearsals(snapshot, name) if each.id == request.rehearsal_id), None)
     if rehearsal is None:
         return
-    record_base(snapshot, name, request)
+    record_spec_checksums(snapshot, name, request)
     (history := ReleaseHistory(snapshot, name, ids)).record_manual_changes(now)
     if any(each.number > rehearsal.rehearsal.previous for each in history.successful_releases):
         request.base.update(dict.fromkeys(request.base, 0))

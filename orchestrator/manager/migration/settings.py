@@ -9,7 +9,7 @@ from swarm.rules.feature_levels import CLEANUP_DELAY, CLEANUP_LABEL, OLDEST, cle
 from swarm.v1.types_pb2 import ClusterSpec
 
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.identity.named_proxies import remember_names
+from orchestrator.core.identity.named_proxies import resolve_proxy_host_names
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 _SAME_DEFAULTS = 11  # from this feature level on, `ClusterSpec.defaults_level` means nothing
@@ -33,7 +33,7 @@ def migrate_cluster(snapshot: Snapshot, now: float) -> list[Change]:
     cluster = copy_of(require_cluster(snapshot))
     lacks_limits = cluster.feature_level < _SAME_DEFAULTS and cluster.spec.defaults_level < _LIMITED_GARBAGE
     cluster.feature_level = max(OLDEST, cluster.feature_level)
-    remember_names(cluster, snapshot.nodes)
+    resolve_proxy_host_names(cluster, snapshot.nodes)
     add_defaults(cluster.spec, has_teams=bool(snapshot.table(kinds.TEAM)))
     if lacks_limits and cleanup_begins_at(cluster) <= now:
         cluster.spec.labels[CLEANUP_LABEL] = rfc3339(int(now + CLEANUP_DELAY), 0)

@@ -25,7 +25,7 @@ from swarm.v1.control_pb2_grpc import ControlStub
 from swarm.v1.dispatcher_pb2 import AssignedObject
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.endpoints import peer_of
+from orchestrator.core.dispatcher.assignments.endpoints import tunnel_peer_of
 from orchestrator.core.identity.authority import RootAuthority
 from orchestrator.core.identity.membership import new_node
 from orchestrator.core.store import Create
@@ -174,7 +174,9 @@ class Swarm:
             hosts.append((node.id, tls, node.description.SerializeToString()))
         write_bootstrap(path, changes)
         nodes = [change.object for change in changes if isinstance(change.object, types.Node)]
-        peers = {node.id: wire.change_fragment(AssignedObject(peer=peer)) for node in nodes if (peer := peer_of(node))}
+        peers = {
+            node.id: wire.change_fragment(AssignedObject(peer=peer)) for node in nodes if (peer := tunnel_peer_of(node))
+        }
         return cluster.id, hosts, peers
 
     def close(self):

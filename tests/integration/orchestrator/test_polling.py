@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import Cluster
 from orchestrator.core.store import Create, Store
 from orchestrator.features.delivery.sources import workspace
 from orchestrator.features.delivery.sources.confined import limits
-from orchestrator.features.delivery.sources.repository import Polled, poll
+from orchestrator.features.delivery.sources.repository import PollResult, poll
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from tests.support.gitea import PASSWORD, USER, Gitea, Repository, gitea
 from tests.support.stacks.checkouts import within
@@ -41,7 +41,7 @@ def kept(tmp_path: Path) -> Iterator[SourceWorkspace]:
 
 async def polled(
     repository: Repository, known: str = "", kept: SourceWorkspace | None = None, **fields: Any
-) -> tuple[Polled, dict[str, bytes]]:
+) -> tuple[PollResult, dict[str, bytes]]:
     """Also returns the files whose names have no leading dot."""
     login = {"username": USER, "password": PASSWORD, "ca_pem": repository.server.ca_file.read_text()}
     source, files = Source(spec=SourceSpec(name="shop", **{"url": repository.https_url, **login, **fields})), {}
@@ -234,7 +234,7 @@ async def test_a_host_that_cannot_mount_a_file_checks_out_into_memory(
 async def test_a_poll_that_finds_nothing_new_creates_no_file_system(server: Gitea, kept) -> None:
     site = server.repository("quiet")
     first = site.push({"a": "1"})
-    assert (await polled(site, first, kept=kept))[0] == Polled(first) and kept.namespace is None
+    assert (await polled(site, first, kept=kept))[0] == PollResult(first) and kept.namespace is None
     site.push({"a": "2"})
     assert (await polled(site, first, kept=kept))[1] == {"a": b"2"}
 
@@ -246,7 +246,7 @@ async def test_branches_and_tags_have_their_usual_names(server: Gitea) -> None:
     newest = site.push({"a": "2"})
     for branch, commit in (("refs/heads/main", newest), ("origin/main", newest), ("v1", tagged)):
         assert (await polled(site, branch=branch))[0].commit == commit
-    assert (await polled(site, tagged, branch="refs/tags/v1"))[0] == Polled(tagged)
+    assert (await polled(site, tagged, branch="refs/tags/v1"))[0] == PollResult(tagged)
     assert 'no branch or tag "mian"' in (await polled(site, branch="mian"))[0].error
     refused = (await polled(site, password="expired"))[0].error
     assert "refuses the credentials" in refused and "the server says: " in refused

@@ -15,7 +15,7 @@ from swarm.basics.errors import DeadlineExceeded, ResourceExhausted
 
 from orchestrator.features.delivery.sources import container, sandbox
 from orchestrator.features.delivery.sources.confined import limits
-from orchestrator.features.delivery.sources.sandbox import Mounted, Sandbox
+from orchestrator.features.delivery.sources.sandbox import MountedWorkspace, Sandbox
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from tests.support.waiting import TIMEOUT, until
 
@@ -116,8 +116,8 @@ async def test_a_process_has_only_our_code_and_one_port() -> None:
 
 
 async def test_a_poll_cannot_replace_the_checkout_and_a_deployment_can_only_read_it(tmp_path: Path) -> None:
-    async def working(view: container.View, *changes: str) -> list[str]:
-        box = Sandbox("git.test", 1, [], Mounted(await workspace.ensure_mounted(), view))
+    async def working(view: container.WorkspaceView, *changes: str) -> list[str]:
+        box = Sandbox("git.test", 1, [], MountedWorkspace(await workspace.ensure_mounted(), view))
         assert await box.run("probe", {"changes": changes}, {}, TIMEOUT) == 0, box.output
         return json.loads(box.output)
 

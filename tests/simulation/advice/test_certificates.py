@@ -20,7 +20,7 @@ from orchestrator.features.https.client import authority, checks, dns_provider, 
 from orchestrator.features.https.client.problems import DomainProblem
 from orchestrator.features.https.keeper import CertificateKeeper
 from orchestrator.features.https.orders import ORDER_FAILED, certificate_in_use
-from orchestrator.features.https.records import RecordKeeper
+from orchestrator.features.https.records import DnsRecordKeeper
 from tests.support.simulations.advice.cases import advised, change, follows, opened, start
 from tests.support.simulations.advice.command_line import CommandLine
 from tests.support.simulations.control_plane.releases import routed_spec
@@ -42,8 +42,8 @@ class Internet:
         monkeypatch.setattr(lookups, "ask_resolver", self._look_up)
         monkeypatch.setattr(lookups, "ask_name_servers", self._look_up)
         monkeypatch.setattr(checks, "_http_get", self._get)
-        monkeypatch.setattr(authority, "order", self._order)
-        monkeypatch.setattr(authority, "suggested_renewals", lambda *_: {})
+        monkeypatch.setattr(authority, "order_certificate", self._order)
+        monkeypatch.setattr(authority, "suggested_renewal_times", lambda *_: {})
         monkeypatch.setattr(dns_provider, "_provider_session", self._log_in)
 
     async def client(self, job: AcmeJob) -> dict[str, AcmeResult]:
@@ -74,7 +74,7 @@ class Internet:
     def _order(self, job: AcmeJob, domain: str, *, by_dns: bool) -> Issued:
         if not self.issues:
             raise DomainProblem(ORDER_FAILED, "the authority has refused the order")
-        return internal_ca.issue(self.world.snapshot.cluster.site_keys, [domain], self.world.now)[domain]
+        return internal_ca.issue_certificates(self.world.snapshot.cluster.site_keys, [domain], self.world.now)[domain]
 
     @contextmanager
     def _log_in(self, job: AcmeJob, name: str, like: object = None) -> Iterator[tuple[Any, str]]:
@@ -162,7 +162,9 @@ def test_an_expiring_certificate_of_the_user_is_replaced(
     terminal: CommandLine, internet: Internet, finding: str
 ) -> None:
     def pem(age: float) -> str:
-        issued = internal_ca.issue(world.snapshot.cluster.site_keys, ["own.test"], world.now - age)["own.test"]
+        issued = internal_ca.issue_certificates(world.snapshot.cluster.site_keys, ["own.test"], world.now - age)[
+            "own.test"
+        ]
         return (issued.chain_pem + issued.private_key_pem).decode()
 
     world = internet.world
@@ -183,7 +185,7 @@ def test_the_token_of_the_dns_provider_is_replaced(terminal: CommandLine, intern
     create_secret(terminal, "dns", WRONG_TOKEN)
     change(world, world.snapshot.nodes["n2"], spec={"labels": {ADDRESS_LABEL: PROXY}})
     terminal.enter("swarmctl swarm update --acme-dns-secret dns --proxy-dns proxies.example.com")
-    terminal.lead(RecordKeeper(world.store, world.clock, problems, client=internet.client, check=is_healthy).run())
+    terminal.lead(DnsRecordKeeper(world.store, world.clock, problems, client=internet.client, check=is_healthy).run())
     internet.route()
     world.run(20)
     Path("token").write_text(RIGHT_TOKEN)

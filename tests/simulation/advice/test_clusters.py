@@ -6,7 +6,7 @@ from swarm.v1.control_pb2 import RestoreStackRequest
 
 from orchestrator.api.restores.plan import plan_restore
 from orchestrator.core.volumes.backups.sets import backup_groups
-from orchestrator.features.forecast.maintenance import maintenance_of
+from orchestrator.features.forecast.maintenance import maintenance_status_of
 from tests.support.simulations.advice.cases import Advice, advised, change, follows, found, lose
 from tests.support.simulations.advice.user import BACKUPS, User, user
 from tests.support.simulations.control_plane.forecasts import managers
@@ -139,7 +139,9 @@ def test_a_replacement_says_that_a_member_waits_for_its_data(user: User) -> None
     user.says(f"node rm --force {host}")
     user.world.run(5)
 
-    (shortage,) = maintenance_of(user.world.snapshot, user.world.snapshot.nodes[spare], managers("n1"), 0).shortages
+    (shortage,) = maintenance_status_of(
+        user.world.snapshot, user.world.snapshot.nodes[spare], managers("n1"), 0
+    ).shortages
     assert "and waits for its data; `swarmctl status`" in shortage.problem
 
 

@@ -54,7 +54,11 @@ def test_an_image_is_removed(finding: str, limit: str, monkeypatch: pytest.Monke
     monkeypatch.setattr(Session, "images", lambda _: on_this_host)
     world = swarm()
     world._api([Create(types.Node(id="holder", number=99, status={"state": types.NODE_STATE_DOWN}))])  # it has no agent
-    world._api(publishing.publish(world.snapshot, publishing.image_of([variant("1", "holder")]), ["shop:1"], world.now))
+    world._api(
+        publishing.publish(
+            world.snapshot, publishing.image_from_variants([variant("1", "holder")]), ["shop:1"], world.now
+        )
+    )
     with opened(world) as terminal, advised(terminal, finding) as advice:
         advice.enter("image rm", NAME="shop:1")
 

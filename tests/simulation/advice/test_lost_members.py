@@ -6,7 +6,7 @@ import pytest
 from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1.types_pb2 import AVAILABILITY_PAUSE, MOUNT_TYPE_VOLUME
 
-from orchestrator.core.volumes.node_data import data_only_on
+from orchestrator.core.volumes.node_data import data_existing_only_on
 from tests.support.simulations.advice.cases import Advice, found, lose, opened
 from tests.support.simulations.advice.command_line import CommandLine
 from tests.support.simulations.control_plane.world import service_spec
@@ -128,7 +128,7 @@ def test_a_member_that_was_given_up_starts_on_a_host_that_joins_later(terminal: 
     terminal.enter(f"swarmctl volume promote --empty {name}")
     world.run(60)
     assert len(world.agents["n1"].running) == len(world.agents["n2"].running) == 1
-    assert not data_only_on(world.snapshot, world.snapshot.nodes["n3"]), (
+    assert not data_existing_only_on(world.snapshot, world.snapshot.nodes["n3"]), (
         "nothing keeps the user from replacing the lost host"
     )
 

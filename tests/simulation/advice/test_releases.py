@@ -8,10 +8,10 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.features.findings import Observed, all_findings
-from orchestrator.features.findings.cluster.nodes import times_of_losses
-from orchestrator.features.findings.finding import Failing, Requests
+from orchestrator.features.findings.cluster.nodes import times_of_recent_node_failures
+from orchestrator.features.findings.finding import FailingService, RequestCounts
 from orchestrator.features.notifications import messages
-from orchestrator.features.notifications.settling import SettledChanges
+from orchestrator.features.notifications.settling import ProblemChanges
 from tests.support.simulations.advice.cases import Advice, advised, change, follows, opened
 from tests.support.simulations.control_plane.databases import DataWorld, forum
 from tests.support.simulations.control_plane.forecasts import managers
@@ -36,9 +36,11 @@ def released(**images: str) -> DataWorld:
 
 def errors(world: DataWorld, since: float = 0.0, **observed: object) -> Finding:
     """The finding if all requests of the web service fail."""
-    requests = Requests(44, 44, 0, frozenset(), is_silent=False)
-    failing = {world.service("web").id: Failing(since or world.now, world.now, requests, is_mostly=True)}
-    seen = Observed(managers(), failing=failing, lost_at=times_of_losses(world.store.history, world.now), **observed)
+    requests = RequestCounts(44, 44, 0, frozenset(), is_silent=False)
+    failing = {world.service("web").id: FailingService(since or world.now, world.now, requests, is_mostly=True)}
+    seen = Observed(
+        managers(), failing=failing, lost_at=times_of_recent_node_failures(world.store.history, world.now), **observed
+    )
     (found,) = (each for each in all_findings(world.snapshot, seen, world.now) if each.kind == "server-errors")
     return found
 
@@ -61,7 +63,7 @@ def test_a_problem_from_before_the_release_is_not_blamed_on_it() -> None:
 def test_the_webhook_gets_the_command_despite_a_long_problem() -> None:
     found = errors(released())
     found.problem += "x" * 1000
-    assert json.loads(messages.changes_message("default", SettledChanges([found], [])))["text"].endswith(
+    assert json.loads(messages.changes_message("default", ProblemChanges([found], [])))["text"].endswith(
         f"x… → {UNDONE}"
     )
 

@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.teams_pb2 import Team
 
-from orchestrator.core.services.update_defaults import effective_update
+from orchestrator.core.services.update_defaults import effective_update_config
 from orchestrator.core.store import Create
 from tests.support.simulations.advice.cases import (
     HOSTILE,
@@ -287,7 +287,7 @@ def test_more_parallelism_keeps_safe_updates() -> None:
     world = an_update_waits()
     with opened(world) as terminal:
         before = world.snapshot.services.by_name("web")
-        expected = effective_update(world.snapshot, before)
+        expected = effective_update_config(world.snapshot, before)
         assert (expected.order, expected.failure_action) == (
             types.UPDATE_ORDER_START_FIRST,
             types.FAILURE_ACTION_ROLLBACK,
@@ -295,8 +295,8 @@ def test_more_parallelism_keeps_safe_updates() -> None:
         with advised(terminal, "service:held") as advice:
             advice.enter("--update-parallelism")
     after, expected.parallelism = world.snapshot.services.by_name("web"), 2
-    assert effective_update(world.snapshot, after) == expected and after.spec.task == before.spec.task
-    assert (after.spec.rollback.order or effective_update(world.snapshot, after).order) == expected.order
+    assert effective_update_config(world.snapshot, after) == expected and after.spec.task == before.spec.task
+    assert (after.spec.rollback.order or effective_update_config(world.snapshot, after).order) == expected.order
 
 
 @pytest.mark.parametrize(

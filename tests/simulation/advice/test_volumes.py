@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import RemoveNodeVolumeRequest
 
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.features.findings.storage.volumes import interval_warnings, other_contents_findings
+from orchestrator.features.findings.storage.volumes import copy_interval_warnings, files_on_other_nodes_findings
 from tests.support.simulations.advice.cases import (
     HOSTILE,
     Case,
@@ -150,7 +150,7 @@ def rounds_take_longer_than_the_interval() -> World:
 def test_a_deployment_warns_of_an_interval_that_was_not_met() -> None:
     snapshot = rounds_take_longer_than_the_interval().snapshot
     specs = [types.VolumeSpec(name="data", copies={"count": 1, "every": {"seconds": each}}) for each in (15, 120)]
-    (warning,) = interval_warnings(snapshot, [*specs, types.VolumeSpec(name="new", copies={"count": 1})])
+    (warning,) = copy_interval_warnings(snapshot, [*specs, types.VolumeSpec(name="new", copies={"count": 1})])
     assert warning.startswith('volume "data" gets a copy only every 1m40s, not every 15s')
 
 
@@ -219,7 +219,7 @@ def test_older_contents_are_advised_for_removal_only_after_a_comparison(compared
     world = Disks(1, nodes=3)
     world.keep("n2", "data", position=2)
     world.keep("n3", "data", compared=compared)
-    (found,) = other_contents_findings(world.snapshot, "data", "n2")
+    (found,) = files_on_other_nodes_findings(world.snapshot, "data", "n2")
     assert advised in found.advice and found.advice.count("swarmctl") == 1
     assert ("not compared with the volume" in found.problem) != compared
 

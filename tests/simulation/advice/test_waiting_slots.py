@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.directories import directories_on
+from orchestrator.core.volumes.directories import pinning_directories_on
 from orchestrator.stacks.states import has_served
 from tests.support.simulations.advice.cases import Advice, change, found, lose, opened, start, with_volume
 from tests.support.simulations.advice.command_line import CommandLine
@@ -218,7 +218,7 @@ def test_a_directory_binds_although_later_tasks_only_read_it(terminal: CommandLi
     for number in range(8):  # more than the history keeps
         world.update_service(db, lambda spec, number=number: spec.task.container.env.append(f"N{number}=1"))
         world.run(20)
-    assert [str(each) for each in directories_on(world.snapshot, before[1])] == [f"db:{PATH}"]
+    assert [str(each) for each in pinning_directories_on(world.snapshot, before[1])] == [f"db:{PATH}"]
     lose(world, before[1]).run(120)
     assert not places(world, db)
 
@@ -255,7 +255,7 @@ def test_a_global_service_binds_nothing(terminal: CommandLine) -> None:
     spec = with_directory(service_spec(1))
     getattr(spec.mode, "global").SetInParent()
     write(terminal.world, start(terminal.world, spec))
-    assert not directories_on(terminal.world.snapshot, "n2")
+    assert not pinning_directories_on(terminal.world.snapshot, "n2")
 
 
 @pytest.mark.slow

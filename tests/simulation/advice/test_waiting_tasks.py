@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.progress import MAX_PROBLEM, TaskCounts
+from orchestrator.core.controllers.progress import MAX_PROBLEM, TaskCounter
 from orchestrator.core.store import SetTaskStatus, copy_of
-from orchestrator.features.findings.storage.waits import advise_task
+from orchestrator.features.findings.storage.waits import advice_for_waiting_task
 from tests.support.simulations.advice.cases import Advice, change, found, lose
 from tests.support.simulations.advice.user import BACKUPS, User, user
 
@@ -50,7 +50,7 @@ def test_the_status_of_the_previous_release_is_understood_until_the_scheduler_re
     old = copy_of(current := lose_primary(user, {}))
     old.status.message = "no suitable node: it waits; to continue elsewhere: do this"
     old.status.remedy.CopyFrom(types.Remedy(problem="it waits", advice="do this"))
-    assert advise_task(user.world.snapshot, old) == "do this"
+    assert advice_for_waiting_task(user.world.snapshot, old) == "do this"
 
     user.world._api([SetTaskStatus(old.id, old.status)])
     change(user.world, user.world.snapshot.nodes["n3"], spec={"labels": {"wakes": "the scheduler"}})
@@ -62,7 +62,7 @@ def test_a_list_shows_no_half_of_a_long_command(user: User) -> None:
     task = copy_of(lose_primary(user, {}))
     task.status.message = f"it waits; run this: {'x' * MAX_PROBLEM}"
     snapshot = user.world.snapshot.with_changes([SetTaskStatus(task.id, task.status)])
-    assert TaskCounts(snapshot).problem(snapshot.services[task.service_id]) == "it waits"
+    assert TaskCounter(snapshot).problem(snapshot.services[task.service_id]) == "it waits"
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_advice_to_start_empty_names_the_replica_before_any_command(user: User, 
 @pytest.mark.parametrize("replica", [FOLLOWS | {"volumes": []}, {"command": ["--primary-port", "6379"]}])
 def test_a_service_without_data_or_without_the_name_is_not_named(user: User, replica: dict) -> None:
     task = lose_primary(user, replica)
-    advice = advise_task(user.world.snapshot, task)
+    advice = advice_for_waiting_task(user.world.snapshot, task)
     assert "--empty" in advice and "shop_replica" not in advice
 
 

@@ -6,7 +6,7 @@ import pytest
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.services.update_defaults import DEFAULT_MONITOR
 from tests.support.simulations.control_plane.backends import (
     PORTS,
@@ -58,7 +58,7 @@ def test_only_a_stack_with_traffic_is_watched_after_its_last_old_task(requests: 
     world.update_service(world.service("pricing").id, image("v2"))
     for _ in range(60):
         world.run(1)
-        said.add(measure(world.snapshot, world.service("pricing"), types.UpdateStatus(), world.now).message)
+        said.add(measure_rollout(world.snapshot, world.service("pricing"), types.UpdateStatus(), world.now).message)
     pricing = world.service("pricing")
     last_stop = max(task.status.recorded_at.seconds for task in world.tasks(pricing.id))
     assert pricing.update_status.state == types.UPDATE_STATE_COMPLETED

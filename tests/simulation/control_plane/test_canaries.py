@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import (
     ServiceSpec,
 )
 
-from orchestrator.core.controllers.progress import TaskCounts, measure_canary
+from orchestrator.core.controllers.progress import TaskCounter, measure_canary
 from orchestrator.features.findings.workloads.services import service_findings
 from tests.support.simulations.control_plane.observations import current_images, status
 from tests.support.simulations.control_plane.releases import ReleaseWorld, routed_spec
@@ -57,7 +57,7 @@ def test_a_canary_runs_beside_the_old_tasks_and_its_rollback_touches_none() -> N
     assert current_images(world, web) == {"good": 3, "better": 2}
     assert [task.slot for task in world.serving(web) if task.canary] == [4, 5]
     assert canary_percent(service) == 40
-    assert TaskCounts(world.snapshot).of(service)[:3] == (3, 3, 3)
+    assert TaskCounter(world.snapshot).of(service)[:3] == (3, 3, 3)
     assert outcome(world, web) == (OUTCOME_CONVERGED, "the canary of service web runs")
     assert findings(world) == ["canary"]
     world.request(web, rollback=True)

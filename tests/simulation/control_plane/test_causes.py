@@ -17,7 +17,7 @@ from orchestrator.console.pages.overview import findings_page
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings import Observed
-from orchestrator.features.findings.finding import Failing, Requests
+from orchestrator.features.findings.finding import FailingService, RequestCounts
 from orchestrator.features.findings.teams import member_of
 from orchestrator.wording.findings import group_by_cause
 from tests.support.simulations.control_plane.copying import CopyingWorld
@@ -54,7 +54,9 @@ class Shop(CopyingWorld):
 
     def status(self, *, failing_for: float = 5.0, **options) -> GetStatusResponse:
         """The status while all requests to `web` fail."""
-        failing = Failing(self.now - failing_for, self.now, Requests(40, 40, 0, frozenset(), False), is_mostly=True)
+        failing = FailingService(
+            self.now - failing_for, self.now, RequestCounts(40, 40, 0, frozenset(), False), is_mostly=True
+        )
         return status_of(self.snapshot, replace(LEADING, failing={self.web: failing}), self.now, **options)
 
     def lose_primary(self) -> Shop:

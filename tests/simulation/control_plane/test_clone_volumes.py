@@ -16,9 +16,9 @@ from swarm.v1.types_pb2 import Node, VolumeSpec
 from orchestrator.cli.commands.stack.files import reported_problems, stack_of_text, user_files
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.volumes.usage import tasks_using
+from orchestrator.core.volumes.usage import tasks_by_node_and_volume
 from orchestrator.features.delivery.clones.keeping import OnProgress
-from orchestrator.features.delivery.clones.removal import next_changes, owns_volume
+from orchestrator.features.delivery.clones.removal import next_removal_changes, owns_volume
 from orchestrator.features.delivery.releases.history import forget_stack
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Workspace, load
@@ -59,7 +59,7 @@ def with_paths(world: CloneWorld, tmp_path: Path, stack: str, data: str) -> Stac
 def start(world: CloneWorld, stack: Stack) -> None:
     world.submit(stack, stack.name)
     world.finish()
-    for node_id, volume in tasks_using(world.snapshot):
+    for node_id, volume in tasks_by_node_and_volume(world.snapshot):
         world._report(node_id, world._volumes(node_id) | {volume})
 
 
@@ -68,7 +68,7 @@ def preview(world: CloneWorld, stack: Stack, original: str) -> list[stacks.Stack
     world.run(30)
     assert has_served(release := world.snapshot.releases.of_stack(stack.name)[-1]), release
     volumes = list(stack_named(world.snapshot, stack.name).copy.volumes)
-    assert {(each.node_id, each.name) for each in volumes} <= tasks_using(world.snapshot).keys()
+    assert {(each.node_id, each.name) for each in volumes} <= tasks_by_node_and_volume(world.snapshot).keys()
     return volumes
 
 
@@ -192,7 +192,9 @@ def test_an_expired_stack_knows_its_volumes_without_their_labels() -> None:
     world = CloneWorld(1)
     world.submit(stack_of_text(MEMBERS % ("pr", 1, "pr_data")), "pr", expires=duration(60))
     world.run(10)
-    marked = world.snapshot.with_changes(next_changes(world.snapshot, stack_named(world.snapshot, "pr"), 0, str))
+    marked = world.snapshot.with_changes(
+        next_removal_changes(world.snapshot, stack_named(world.snapshot, "pr"), 0, str)
+    )
     names = ["pr_data", "pr_data.before-2026-01-02T030405", "pr_data.old", "pr_other_data"]
     assert [name for name in names if owns_volume(stack_named(marked, "pr"), VolumeSpec(name=name))] == names[:2]
 
@@ -203,6 +205,8 @@ def test_an_expired_stack_knows_the_volumes_of_its_replicas(source: str) -> None
     stack.services[0].task.container.mounts[0].source = source.replace("pr_db", stack.services[0].name)
     world.submit(stack, "pr", expires=duration(60))
     world.run(10)
-    marked = world.snapshot.with_changes(next_changes(world.snapshot, stack_named(world.snapshot, "pr"), 0, str))
+    marked = world.snapshot.with_changes(
+        next_removal_changes(world.snapshot, stack_named(world.snapshot, "pr"), 0, str)
+    )
     names = [f"{stack.services[0].name}-{end}" for end in ("12", "1.before-2026-01-02T030405", "x", "1-other")]
     assert [name for name in names if owns_volume(stack_named(marked, "pr"), VolumeSpec(name=name))] == names[:2]

@@ -8,7 +8,7 @@ from swarm.specs.syntax.setting import SettingContext
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.services.watching import WATCH_PERIOD
 from tests.support.simulations.control_plane.reports import COMPLETED
@@ -76,7 +76,7 @@ def test_a_good_worker_is_watched_once_and_the_command_says_why() -> None:
     assert world.status.state == types.UPDATE_STATE_COMPLETED
     world.begin("best")
     world.run(10)
-    progress = measure(world.snapshot, world.snapshot.services[world.id], types.UpdateStatus(), world.now)
+    progress = measure_rollout(world.snapshot, world.snapshot.services[world.id], types.UpdateStatus(), world.now)
     assert "neither a port nor a health check" in progress.message
 
 

@@ -52,7 +52,7 @@ def test_live_nodes_keep_each_others_keys_whatever_fails(seed: int) -> None:
 
 def test_the_rule_fails_if_the_leader_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     world = encrypted()
-    monkeypatch.setattr(mesh, "awaited_nodes", lambda *_: [])
+    monkeypatch.setattr(mesh, "nodes_behind_in_key_rotation", lambda *_: [])
     world.rotate_keys()
     with pytest.raises(AssertionError, match="at step"):
         world.run(20)
@@ -81,7 +81,7 @@ def test_a_rotation_waits_for_a_stuck_node_until_it_is_down_and_never_for_one_wi
     world.rotate_keys()
     world.run(3600)
     assert world.mesh.step == first + 1
-    assert [node.id for node in mesh.awaited_nodes(world.mesh, world.snapshot.nodes)] == ["n2"]
+    assert [node.id for node in mesh.nodes_behind_in_key_rotation(world.mesh, world.snapshot.nodes)] == ["n2"]
 
     world.cut("n2")
     world.run(30)

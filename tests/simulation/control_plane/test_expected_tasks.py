@@ -8,7 +8,7 @@ from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_FAILED, OUTCOME_UNSP
 from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.progress import summarize
 from orchestrator.console.health import GOOD, Health
-from orchestrator.core.controllers.progress import TaskCounts, measure
+from orchestrator.core.controllers.progress import TaskCounter, measure_rollout
 from orchestrator.core.services.changes import create_service, update_service
 from orchestrator.core.store import Update, copy_of
 from tests.support.simulations.advice.cases import start, swarm
@@ -52,7 +52,7 @@ def shown(world: World) -> list[tuple[str, str]]:
 
 
 def outcome(world: World, service_id: str) -> tuple[int, str]:
-    found = measure(world.snapshot, world.snapshot.services[service_id], types.UpdateStatus(), world.now)
+    found = measure_rollout(world.snapshot, world.snapshot.services[service_id], types.UpdateStatus(), world.now)
     return found.outcome, found.message
 
 
@@ -67,7 +67,7 @@ def test_a_server_that_has_exited_with_0_is_down_until_a_user_stops_it() -> None
     exit_with_0(world, db, 5432)
     assert (shown(world), outcome(world, db)[0]) == ([("down", "critical")], OUTCOME_FAILED)
     assert (metric(world, "expected"), metric(world, "desired")) == (1, 0)
-    summary = summarize(TaskCounts(world.snapshot), world.snapshot.services[db])
+    summary = summarize(TaskCounter(world.snapshot), world.snapshot.services[db])
     assert Health(findings_of(world)).badge(summary).word in ("failing", "lacks tasks")
     history = HealthHistory()
     history.observe(world.snapshot, world.now)
@@ -112,7 +112,7 @@ def test_a_global_service_is_down_if_its_node_loses_the_label() -> None:
     assert outcome(world, web)[0] != OUTCOME_CONVERGED
     set_edge(world, "n1", "true")
     assert shown(world) == []
-    assert Health([]).badge(summarize(TaskCounts(world.snapshot), world.snapshot.services[web])).kind == GOOD
+    assert Health([]).badge(summarize(TaskCounter(world.snapshot), world.snapshot.services[web])).kind == GOOD
 
 
 def test_a_new_global_service_may_wait_for_its_first_node() -> None:

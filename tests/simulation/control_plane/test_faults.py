@@ -14,7 +14,7 @@ from orchestrator.core.scheduler import node_cache
 from orchestrator.core.scheduler.assignment import Assigner
 from orchestrator.core.store import Create, Decision
 from orchestrator.core.store.faults import Faults
-from orchestrator.features.findings.cluster.faults import fault_findings
+from orchestrator.features.findings.cluster.faults import skipped_object_findings
 from tests.support.simulations.control_plane.actions import raising
 from tests.support.simulations.control_plane.copying import CopyingWorld
 from tests.support.simulations.control_plane.pods import deployed, pod
@@ -57,7 +57,9 @@ def catching(world: World) -> World:
 
 
 def named(world: World) -> list[str]:
-    return [f"{each.type} {each.name}".strip() for each in fault_findings(world.snapshot, world.core.faults.found)]
+    return [
+        f"{each.type} {each.name}".strip() for each in skipped_object_findings(world.snapshot, world.core.faults.found)
+    ]
 
 
 def two_services(world: World) -> tuple[str, str]:
@@ -160,8 +162,8 @@ def test_a_node_that_cannot_be_counted_gets_no_tasks(monkeypatch: pytest.MonkeyP
 @pytest.mark.parametrize(
     ("owner", "name"),
     [
-        (core, "keep_mesh"),
-        (core, "reap_versions"),
+        (core, "maintain_mesh"),
+        (core, "reap_secrets_and_configs"),
         (core, "update_team_limits"),
         (core.VolumePrimaries, "step"),
         (core.ImageHolders, "step"),

@@ -5,7 +5,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
-from orchestrator.core.dispatcher.leader.fitness import RECOVERY, RELAPSE_RECOVERY, Fitness
+from orchestrator.core.dispatcher.leader.fitness import RECOVERY, RELAPSE_RECOVERY, UnfitNodeDetector
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings import Observed, all_findings
 from tests.support.managers.dispatcher_worlds import complete
@@ -74,7 +74,7 @@ def test_at_most_a_third_is_out_of_service_whatever_breaks_and_whoever_leads(see
     for _ in range(25):  # `Hosts` checks each write
         hosts.blocked = set(world.rng.sample(sorted(world.agents), world.rng.choice([0, 1, 1, 2, 3])))
         if world.rng.random() < 0.3:
-            hosts.fitness = Fitness()
+            hosts.fitness = UnfitNodeDetector()
             world.new_leader()
         world.run(world.rng.uniform(1, 60))
     hosts.blocked = set()

@@ -15,7 +15,7 @@ from orchestrator.api.forecasts import Forecasts, scenarios
 from orchestrator.cli.formatting.forecasts import forecast_lines
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Decision, Update, copy_of
-from orchestrator.core.volumes.homes import report_of
+from orchestrator.core.volumes.primary_nodes import volume_report_of
 from orchestrator.features.forecast.report import summary
 from tests.support.simulations.control_plane.copying import CopyingWorld
 from tests.support.simulations.control_plane.forecasts import managers, predicted
@@ -181,7 +181,7 @@ def test_a_drain_moves_a_volume_whose_copy_is_on_a_dead_host() -> None:
     world.crash(volume_named(world.snapshot, "data").copies[0].node_id)
     world.run(130)
     primary = copy_of(world.snapshot.nodes["n3"])
-    report_of(primary, volume_named(world.snapshot, "data")).problem = "the copy's node cannot be reached"
+    volume_report_of(primary, volume_named(world.snapshot, "data")).problem = "the copy's node cannot be reached"
     world.commit("dispatcher", [Update(primary)])
     assert predicted(world, drain="n3")["db"].outcome == "returns"
 
@@ -320,7 +320,7 @@ def test_it_names_a_known_difference_and_an_overdue_comparison(failover, days: i
     world = CopyingWorld(1, failover=failover)
     world.run(70)
     node = copy_of(world.snapshot.nodes[world.volume.copies[0].node_id])
-    comparison = report_of(node, world.volume).comparison
+    comparison = volume_report_of(node, world.volume).comparison
     comparison.differing, comparison.finished_at.seconds = differing, int(world.now) - days * 86400
     world.commit("dispatcher", [Update(node)])
     reason = predicted(world, without=[world.volume.home.node_id])["data"].reason

@@ -6,7 +6,7 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, RESTART_CONDITION_NONE, TASK_STA
 
 from orchestrator.core.controllers.losses import FLAP_THRESHOLD, MAX_REPLACEMENT_PAUSE
 from orchestrator.core.controllers.outages import JOB_WAIT, SILENT_NODE_WAIT
-from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.store.states import is_live
 from tests.support.simulations.control_plane.copying import CopyingWorld
 from tests.support.simulations.control_plane.specs import global_job, job
@@ -161,7 +161,7 @@ def test_a_lost_job_obeys_its_restart_policy(removed: bool) -> None:
     (run,) = world.snapshot.services[service].runs
     assert all(each.id == task.id for each in world.tasks(service))
     assert run.HasField("ended_at") and run.failed
-    progress = measure(world.snapshot, world.snapshot.services[service], UpdateStatus(), world.now)
+    progress = measure_rollout(world.snapshot, world.snapshot.services[service], UpdateStatus(), world.now)
     assert "is not restarted" in progress.message and ("lost with its node" in progress.message) != removed
 
 
@@ -174,7 +174,7 @@ def test_a_global_job_does_without_a_lost_host() -> None:
     world.cut("n2")
     world.run(200)
     assert (
-        measure(world.snapshot, world.snapshot.services[service], UpdateStatus(), world.now).outcome
+        measure_rollout(world.snapshot, world.snapshot.services[service], UpdateStatus(), world.now).outcome
         == OUTCOME_CONVERGED
     )
 

@@ -17,7 +17,7 @@ from orchestrator.console.pages.service import state
 from orchestrator.console.pages.stack import stack_page
 from orchestrator.console.reading import Cluster, ServiceDetails, StackDetails
 from orchestrator.console.rights import ADMIN
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.queries.restarts import exited_by_itself
 from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.notifications.notifier import CHECK_INTERVAL
@@ -49,7 +49,7 @@ class Receiver:
 
 def troubled(world: World) -> set[str]:
     """The services that have a problem. Fails unless all views name the same ones."""
-    findings, counts = findings_of(world), TaskCounts(world.snapshot)
+    findings, counts = findings_of(world), TaskCounter(world.snapshot)
     names = {each.name for each in findings if each.type == "service" and not each.note}
     services = [summarize(counts, each) for each in world.snapshot.services]
     front = overview(Cluster(control.GetInfoResponse(leader_id="m"), services=services, findings=findings))

@@ -12,7 +12,7 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.clones import closed_egress
 from orchestrator.core.services.resuming import restart_updates_after_isolation
 from orchestrator.core.store import Update, copy_of
-from orchestrator.features.findings.stacks.unfinished import unfinished_findings
+from orchestrator.features.findings.stacks.unfinished import unfinished_restore_or_deploy_findings
 from tests.support.simulations.control_plane.specs import job
 from tests.support.simulations.control_plane.stacks import StackWorld, shop
 from tests.support.simulations.control_plane.world import World, service_spec
@@ -61,7 +61,7 @@ def test_tasks_on_new_nodes_are_closed_and_open_without_a_restart() -> None:
     world.run(60)
     tasks = {task.id for task in world.serving(web)}
     assert closed_by_node(world, web) == {"n1": False, "n2": True, "n3": True}
-    assert "reach nothing outside" in next(unfinished_findings(world.snapshot)).problem
+    assert "reach nothing outside" in next(unfinished_restore_or_deploy_findings(world.snapshot)).problem
     world.new_leader()
     world.run(60)
     assert closed_by_node(world, web) == {"n1": False, "n2": True, "n3": True}

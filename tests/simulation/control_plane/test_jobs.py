@@ -10,8 +10,8 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers import planned_times, runs
 from orchestrator.core.controllers.modes import jobs
-from orchestrator.core.controllers.preview import Preview, preview
-from orchestrator.core.controllers.progress import TaskCounts, measure
+from orchestrator.core.controllers.preview import ChangePreview, preview_service_change
+from orchestrator.core.controllers.progress import TaskCounter, measure_rollout
 from orchestrator.core.store import Snapshot, copy_of
 from tests.support.simulations.control_plane.specs import global_job, job
 from tests.support.simulations.control_plane.world import World
@@ -79,16 +79,20 @@ def test_a_complete_job_with_fewer_replicas_is_complete() -> None:
     world.update_service(service_id, fewer)
     world.run(5)
     service = world.snapshot.services[service_id]
-    counts = TaskCounts(world.snapshot).of(service)
+    counts = TaskCounter(world.snapshot).of(service)
     assert (counts.desired, counts.completed) == (2, 2)
-    assert measure(world.snapshot, service, types.UpdateStatus(), world.now).outcome == control.OUTCOME_CONVERGED
+    assert (
+        measure_rollout(world.snapshot, service, types.UpdateStatus(), world.now).outcome == control.OUTCOME_CONVERGED
+    )
 
 
 def test_a_preview_leaves_out_what_is_complete() -> None:
     world = World(7)
     service_id = world.create_service("count", job(completions=3))
     world.run(30)
-    assert preview(world.snapshot, service_id, world.now) == Preview(replaced=[], removed=[], added=0)
+    assert preview_service_change(world.snapshot, service_id, world.now) == ChangePreview(
+        replaced=[], removed=[], added=0
+    )
 
 
 def test_a_rollback_runs_the_previous_version() -> None:
@@ -119,7 +123,9 @@ def test_a_new_secret_does_not_repeat_a_job() -> None:
     world.run(30)
     service = world.snapshot.services[service_id]
     assert world.completions == {(service_id, 1, 1): 1}
-    assert measure(world.snapshot, service, types.UpdateStatus(), world.now).outcome == control.OUTCOME_CONVERGED
+    assert (
+        measure_rollout(world.snapshot, service, types.UpdateStatus(), world.now).outcome == control.OUTCOME_CONVERGED
+    )
 
     world.update_service(service_id, lambda spec: setattr(spec.mode.replicated_job, "total_completions", 2))
     world.run(30)
@@ -336,11 +342,13 @@ def _forgetful(snapshot: Snapshot, service: types.Service) -> types.Service:
 def test_a_leader_that_does_not_store_what_it_decided_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     right = runs.advance_runs
 
-    def wrong(state: Any, *rest: Any) -> runs.Runs:
+    def wrong(state: Any, *rest: Any) -> runs.UpdatedJob:
         service, wake_at = right(state, *rest)
-        return runs.Runs(_forgetful(state.snapshot, service), wake_at)
+        return runs.UpdatedJob(_forgetful(state.snapshot, service), wake_at)
 
-    monkeypatch.setattr(planned_times, "ran_until", lambda *_: 0.0)  # that record alone would hide the defect
+    monkeypatch.setattr(
+        planned_times, "end_of_recorded_period", lambda *_: 0.0
+    )  # that record alone would hide the defect
     monkeypatch.setattr(jobs, "advance_runs", wrong)
     with pytest.raises(AssertionError, match="fired twice"):
         test_each_planned_time_leads_to_one_run(0, ALLOW)
@@ -376,7 +384,7 @@ def test_a_run_that_exceeds_its_timeout_fails(trouble: str) -> None:
     world.new_leader()
     world.run(60)
     service = world.snapshot.services[service_id]
-    progress = measure(world.snapshot, service, types.UpdateStatus(), world.now)
+    progress = measure_rollout(world.snapshot, service, types.UpdateStatus(), world.now)
     assert progress.outcome == control.OUTCOME_FAILED and "exceeded the job's timeout" in progress.message
     assert service.runs[0].failed and not world.containers()
 

@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.slots import DRAIN_GRACE_PERIOD
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
-from orchestrator.features.forecast.maintenance import maintenance_of
+from orchestrator.features.forecast.maintenance import maintenance_status_of
 from tests.support.simulations.control_plane.actions import announce, drain
 from tests.support.simulations.control_plane.copying import CopyingWorld
 from tests.support.simulations.control_plane.forecasts import managers, predicted
@@ -124,7 +124,7 @@ def test_a_reboot_waits_for_a_database_whose_forecast_is_unknown() -> None:
 def test_a_reboot_waits_for_the_quorum_and_for_another_shutdown() -> None:
     world, consensus = World(1), managers("n1", "n2", "n3")
     consensus = replace(consensus, members=(*consensus.members[:2], replace(consensus.members[2], reachable=False)))
-    held = [node.id for node in world.snapshot.nodes if maintenance_of(world.snapshot, node, consensus, 0).holds]
+    held = [node.id for node in world.snapshot.nodes if maintenance_status_of(world.snapshot, node, consensus, 0).holds]
     assert sorted(held) == ["n1", "n2"]
     announce(world, "n4")
     assert state(world, "n1").holds == ["n4 is shutting down"] and not state(world, "n4").is_up

@@ -6,7 +6,7 @@ from swarm.basics.names import DISK_FULL
 from swarm.rules.feature_levels import CLEANUP_DELAY
 
 from orchestrator.core.store import Update, copy_of, kinds
-from orchestrator.features.findings.cluster.cleanup import cleanup_findings
+from orchestrator.features.findings.cluster.cleanup import delayed_cleanup_findings
 from orchestrator.manager.migration.settings import begin_cleanup
 from tests.support.simulations.control_plane.clones import CloneWorld, preview, release, serving, with_database
 from tests.support.simulations.control_plane.migration import drop_defaults, migrate
@@ -43,10 +43,10 @@ def test_a_clone_on_a_full_disk_is_named_and_stays_for_seven_days() -> None:
     world.run(60)
     assert not begin_cleanup(world.snapshot, begins_at - 1)
     assert world._volumes(world.home) == {"shop_data", "pr_data"} and serving(world, "pr_db") == [1]
-    (found,) = cleanup_findings(world.snapshot)
+    (found,) = delayed_cleanup_findings(world.snapshot)
     assert found.note and "remove clones on nearly full disks, with their data (pr)." in found.problem
 
     world._api(begin_cleanup(world.snapshot, begins_at))
     world.run(30)
     assert world._volumes(world.home) == {"shop_data"} and serving(world, "shop_db") == [1]
-    assert not list(cleanup_findings(world.snapshot))
+    assert not list(delayed_cleanup_findings(world.snapshot))

@@ -6,7 +6,7 @@ import pytest
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.preview import preview
+from orchestrator.core.controllers.preview import preview_service_change
 from orchestrator.core.store.states import is_healthy, is_live
 from orchestrator.stacks.model import Stack
 from tests.support.simulations.control_plane.pods import PodWorld, deployed, pod, release, watch
@@ -63,7 +63,7 @@ def test_the_order_at_the_start_in_updates_and_in_scaling(seed: int, containers:
 def test_a_preview_shows_all_steps(replicas: int, added: int, removed: list[int]) -> None:
     world = deployed(ordered("A"))
     world.scale(world.service("web").id, replicas)
-    found = preview(world.snapshot, world.service("web").id, world.now)
+    found = preview_service_change(world.snapshot, world.service("web").id, world.now)
     assert (found.added, [task.slot for task in found.removed]) == (added, removed)
 
 

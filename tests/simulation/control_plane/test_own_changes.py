@@ -8,9 +8,13 @@ from swarm.v1.control_pb2 import UpdateObjectRequest
 from swarm.v1.stacks_pb2 import RehearsalSpec
 
 from orchestrator.core.objects.plain import update_object
-from orchestrator.core.services.edits import KEPT_EDITS, note_failure
+from orchestrator.core.services.edits import KEPT_EDITS, record_failed_command
 from orchestrator.core.store import copy_of, kinds
-from orchestrator.features.delivery.releases.contents import capture_stack, drift, stack_of
+from orchestrator.features.delivery.releases.contents import (
+    capture_stack,
+    objects_changed_since_release,
+    stack_of_release,
+)
 from orchestrator.features.delivery.requests.approval import approve
 from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.features.findings.workloads.services import service_findings
@@ -73,7 +77,9 @@ def test_the_rollback_of_a_failed_release_keeps_what_a_colleague_has_changed(wor
     assert "bob changed replicas, variable FIX of service shop_worker" in "".join(world.releases[-1].warnings)
     warnings = "".join(warning for release in world.releases for warning in release.warnings)
     assert "keeps the newer content of shop_key" in warnings and "brings back" not in warnings
-    drifted = drift(stack_of(world.snapshot, world.releases[-1]), capture_stack(world.snapshot, "shop"))
+    drifted = objects_changed_since_release(
+        stack_of_release(world.snapshot, world.releases[-1]), capture_stack(world.snapshot, "shop")
+    )
     assert {"worker", "secret key"} <= set(drifted)
     world.ask(roll_back)
     assert variables(world, "worker") == ["VERSION=B"]
@@ -191,7 +197,7 @@ def test_a_rollback_joins_that_of_a_service(world, second) -> None:
 def test_the_rollback_after_a_failed_command_keeps_a_change_beside_it(world) -> None:
     version = update(world, "worker", "MINE=1", user="ann")
     update(world, "worker", "FIX=1")
-    world._api(note_failure(world.service("worker"), version, "ann", world.now))  # her wait has timed out
+    world._api(record_failed_command(world.service("worker"), version, "ann", world.now))  # her wait has timed out
     world.run(30)
     ask(world, "worker", "ann", rollback=True)
     world.run(30)
@@ -207,7 +213,7 @@ def update_image(world, key: str, image: str, user: str, *constraints: str) -> i
 
 def give_up(world, key: str, version: int, user: str) -> None:
     """The second half of `update --wait-timeout … || rollback`."""
-    world._api(note_failure(world.service(key), version, user, world.now))
+    world._api(record_failed_command(world.service(key), version, user, world.now))
     ask(world, key, user, rollback=True)
 
 

@@ -10,7 +10,7 @@ from swarm.v1.control_pb2 import MoveServiceRequest
 
 from orchestrator.api.volumes import moves
 from orchestrator.core.controllers.disruption import slots_blocking_stop
-from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.progress import measure_rollout
 from tests.support.simulations.control_plane.health import findings_of
 from tests.support.simulations.control_plane.quorums import QuorumWorld
 
@@ -128,7 +128,7 @@ def test_a_rollback_waits_for_a_majority_and_says_so(shape):
     held = next(each for each in findings_of(world) if each.kind == "held")
     service = world.snapshot.services.by_name(held.name)
     assert "no healthy majority" in held.problem and "swarm.quorum=false" in held.advice
-    assert held.advice in measure(world.snapshot, service, service.update_status, world.now).message
+    assert held.advice in measure_rollout(world.snapshot, service, service.update_status, world.now).message
     world.heal(lost)
     world.finish()
     assert world.served() == ["A"] * 3

@@ -12,7 +12,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK
 
-from orchestrator.core.controllers.progress import measure, measure_canary
+from orchestrator.core.controllers.progress import measure_canary, measure_rollout
 from orchestrator.core.controllers.scaling import may_scale
 from orchestrator.core.store import Update, copy_of
 from orchestrator.core.store.states import is_ended, is_serving
@@ -82,7 +82,7 @@ def test_a_good_release_waits_for_two_scrapes_and_the_duration() -> None:
     world = Watched()
     world.deploy(shop("B"))
     world.run(SECOND_SCRAPE + DURATION)
-    progress = measure(world.snapshot, world.service("worker"), types.UpdateStatus(), world.now)
+    progress = measure_rollout(world.snapshot, world.service("worker"), types.UpdateStatus(), world.now)
     assert not progress.outcome and "watching JobsFail until Prometheus has scraped" in progress.message
     world.run(75)
     assert world.releases[-1].state == stacks.RELEASE_STATE_SERVED and not world.releases[-1].warnings

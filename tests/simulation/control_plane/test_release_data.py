@@ -11,13 +11,13 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
-from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.queries.roles import is_database, role_of
-from orchestrator.core.services.databases import has_opened_data
+from orchestrator.core.services.databases import may_current_revision_have_written
 from orchestrator.core.services.upgrades import DataSettings
-from orchestrator.core.services.verdicts import served_by_revision
+from orchestrator.core.services.verdicts import success_by_revision
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.features.delivery.releases import carrying
+from orchestrator.features.delivery.releases import runner
 from orchestrator.features.findings.stacks.releases import release_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.model import Stack
@@ -156,7 +156,7 @@ def test_the_history_does_not_call_a_paused_version_served(world: DataWorld) -> 
     world.release_of(forum("A", db="db:2-reached"))
     db = world.service("db")
     assert db.update_status.state == types.UPDATE_STATE_PAUSED
-    served = served_by_revision(world.snapshot, db)
+    served = success_by_revision(world.snapshot, db)
     assert {world.snapshot.revisions[id_].number: served[id_] for id_ in served} == {1: True, 2: False}
 
 
@@ -201,7 +201,9 @@ def test_a_paused_rollback_completes_after_a_restore() -> None:
         "runs its previous version, because the update failed"
     ]
     assert world.service("db").update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED
-    assert measure(world.snapshot, world.service("db"), db.update_status, world.now).outcome == OUTCOME_CONVERGED
+    assert (
+        measure_rollout(world.snapshot, world.service("db"), db.update_status, world.now).outcome == OUTCOME_CONVERGED
+    )
 
 
 def test_a_member_of_a_quorum_does_not_return_to_its_snapshot(world: DataWorld) -> None:
@@ -220,7 +222,7 @@ def test_a_later_restart_of_an_old_replica_hides_no_conversion(world: DataWorld)
     world.release_of(forum("A", db="db:2"))
     old.id, old.slot, old.meta.created_index = "other", 2, world.snapshot.index + 1
     del old.attachments[:]
-    assert has_opened_data(world.snapshot.with_changes([Create(old)]), world.service("db"))
+    assert may_current_revision_have_written(world.snapshot.with_changes([Create(old)]), world.service("db"))
 
 
 def test_a_database_goes_back_if_only_its_settings_changed(world: DataWorld) -> None:
@@ -546,14 +548,14 @@ def test_pruning_spares_what_a_later_release_has_added(world: DataWorld) -> None
 
 
 def break_stack(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    advance = carrying.advance
+    advance = runner.advance
 
     def failing(snapshot, release, now, *, ids):
         if release.stack == name and not is_finished(release):
             raise KeyError("a defect")
         return advance(snapshot, release, now, ids=ids)
 
-    monkeypatch.setattr(carrying, "advance", failing)
+    monkeypatch.setattr(runner, "advance", failing)
 
 
 def test_an_error_ends_its_own_release_and_delays_no_other(world: DataWorld, monkeypatch: pytest.MonkeyPatch) -> None:

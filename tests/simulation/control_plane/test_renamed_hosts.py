@@ -4,7 +4,7 @@ import pytest
 from swarm.v1.types_pb2 import GlobalMode, Node, ServiceMode, ServiceSpec
 
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.queries.renamed_hosts import MAX_FORMER_NAMES, note_former_name
+from orchestrator.core.queries.renamed_hosts import MAX_FORMER_NAMES, record_former_host_name
 from tests.support.simulations.control_plane.actions import rename
 from tests.support.simulations.control_plane.world import World, service_spec
 
@@ -54,6 +54,6 @@ def test_a_task_that_began_after_the_change_follows_the_name_to_its_new_host() -
 def test_a_node_remembers_only_its_latest_names() -> None:
     node = Node()
     for number in (*range(20), 19, 15):
-        note_former_name(node, str(number), 0.0)
+        record_former_host_name(node, str(number), 0.0)
     assert len(node.former_names) == MAX_FORMER_NAMES
     assert [each.name for each in node.former_names][-4:] == ["17", "18", "19", "15"]

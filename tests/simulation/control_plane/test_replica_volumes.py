@@ -7,7 +7,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.api.services.requests import plan_of
 from orchestrator.core.store import Create
 from orchestrator.core.store.states import holds_node_resources
-from orchestrator.core.volumes.node_data import data_only_on
+from orchestrator.core.volumes.node_data import data_existing_only_on
 from orchestrator.features.findings.storage.replicas import split_replica_findings
 from tests.support.simulations.advice.cases import change, start
 from tests.support.simulations.control_plane.world import World, service_spec
@@ -132,7 +132,7 @@ def test_replicas_with_a_cache_spread_and_fail_over(target: str) -> None:
     report_volume(world, web, is_written=True)
     lost, *_ = nodes = nodes_of(world, web)
     assert len(set(nodes)) == 3
-    assert not data_only_on(world.snapshot, world.snapshot.nodes[lost])
+    assert not data_existing_only_on(world.snapshot, world.snapshot.nodes[lost])
     assert not list(split_replica_findings(world.snapshot, world.snapshot.services[web]))
     world.crash(lost)
     world.run(40)

@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, RouteChe
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.features.delivery.releases.contents import source_drift
+from orchestrator.features.delivery.releases.contents import objects_changed_since_last_push
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
 from orchestrator.features.delivery.requests.approval import approve
@@ -231,12 +231,14 @@ def test_a_commit_is_served_only_while_it_runs(world: RequestWorld) -> None:
     world.until_quiet()
     world.submit(files("C"))
     world.until_quiet()
-    assert git.newest.state == SourceDeployment.SUPERSEDED and "web" in source_drift(world.snapshot, git.source)
+    assert git.newest.state == SourceDeployment.SUPERSEDED and "web" in objects_changed_since_last_push(
+        world.snapshot, git.source
+    )
     world.ask(roll_back, 1)
     assert git.newest.state == SourceDeployment.ROLLED_BACK
     world.ask(roll_back, 2)
     assert git.newest.state == SourceDeployment.SERVED and not git.source.status.rolled_back
-    assert not list(source_drift(world.snapshot, git.source))
+    assert not list(objects_changed_since_last_push(world.snapshot, git.source))
 
 
 def test_the_cure_of_a_crashing_release_can_be_rehearsed() -> None:
@@ -385,7 +387,7 @@ def test_a_push_makes_no_work_for_the_sources_of_other_stacks(world, monkeypatch
     git, other = Repository(world), SourceSpec(name="blog", url="https://git.test/blog", paused=True)
     world._api([Create(Source(id="other", spec=other))])
     world.run(1)
-    monkeypatch.setattr(follower, "Ledger", ledgers := Mock(wraps=follower.Ledger))
+    monkeypatch.setattr(follower, "RequestLedger", ledgers := Mock(wraps=follower.RequestLedger))
     git.push(files("B"))
     world.until_quiet()
     assert world.production() == {"B"} and {call.args[1] for call in ledgers.call_args_list} == {"shop"}

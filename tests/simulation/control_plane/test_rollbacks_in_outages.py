@@ -5,7 +5,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_UNSPECIFIED
 
-from orchestrator.core.controllers.progress import RolloutProgress, measure
+from orchestrator.core.controllers.progress import RolloutProgress, measure_rollout
 from orchestrator.core.store import copy_of
 from orchestrator.core.store.states import is_serving
 from orchestrator.stacks.model import Stack
@@ -59,7 +59,7 @@ class Outage(PodWorld):
     def progress(self) -> RolloutProgress:
         """As `service rollback` shows it."""
         before = types.UpdateStatus(state=types.UPDATE_STATE_ROLLBACK_STARTED)
-        return measure(self.snapshot, self.service(self.changed), before, self.now)
+        return measure_rollout(self.snapshot, self.service(self.changed), before, self.now)
 
 
 @pytest.mark.parametrize("shape", SHAPES)

@@ -12,7 +12,7 @@ from swarm.v1.control_pb2 import OUTCOME_CONVERGED, UpdateServiceRequest
 
 from orchestrator.api.services.requests import change_service
 from orchestrator.core.controllers.moves import begin_moves
-from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.controllers.rebalancing import Move
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.queries.update_status import is_paused, was_rolled_back
@@ -320,7 +320,7 @@ def test_only_the_first_deployment_waits_for_published_ports() -> None:
         status.cause = cause
         shop.report(shop.agents[shop.old.node_id], shop.old.id, status)
         shop.run(30)
-        assert measure(shop.snapshot, shop.service, types.UpdateStatus(), shop.now).outcome == outcome
+        assert measure_rollout(shop.snapshot, shop.service, types.UpdateStatus(), shop.now).outcome == outcome
     shop.container_ends(shop.agents[shop.old.node_id], shop.old.id)
     for change in (lambda: None, lambda: shop.scale(shop.web, 2), lambda: shop.release("next")):
         change()

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 import pytest
 
 from orchestrator.core.controllers import core
-from orchestrator.core.dispatcher.assignments.needs import Needs
+from orchestrator.core.dispatcher.assignments.needs import ObjectsNeededByNodes
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.store import Key, kinds
 from tests.support.simulations.control_plane.world import World, service_spec
@@ -39,17 +39,17 @@ def test_old_content_goes_with_the_last_revision_that_names_it() -> None:
 
 
 def test_a_secret_that_stays_after_its_task_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = Needs.remove_references
+    right = ObjectsNeededByNodes.remove_references
 
-    def remove(self: Needs, node_id: str, keys: Iterable[Key]) -> None:
+    def remove(self: ObjectsNeededByNodes, node_id: str, keys: Iterable[Key]) -> None:
         right(self, node_id, [key for key in keys if key[0] is not kinds.SECRET])
 
-    monkeypatch.setattr(Needs, "remove_references", remove)
+    monkeypatch.setattr(ObjectsNeededByNodes, "remove_references", remove)
     with pytest.raises(AssertionError, match="has other secrets than its tasks need"):
         rotate()
 
 
 def test_old_content_that_is_never_removed_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(core, "reap_versions", lambda snapshot: [])
+    monkeypatch.setattr(core, "reap_secrets_and_configs", lambda snapshot: [])
     with pytest.raises(AssertionError, match="an old key is left"):
         rotate()

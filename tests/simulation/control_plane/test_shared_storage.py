@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.services import roles
 from orchestrator.core.store import Update, copy_of
-from orchestrator.features.findings.storage.waits import advise_task
+from orchestrator.features.findings.storage.waits import advice_for_waiting_task
 from tests.support.simulations.control_plane.leasing import LeasingWorld
 from tests.support.simulations.control_plane.specs import NFS, writer
 
@@ -51,7 +51,9 @@ class StorageWorld(LeasingWorld):
 
     def advice(self, name: str = "db") -> str:
         return "".join(
-            advise_task(self.snapshot, task) for task in self.snapshot.tasks.unplaced() if task.service_name == name
+            advice_for_waiting_task(self.snapshot, task)
+            for task in self.snapshot.tasks.unplaced()
+            if task.service_name == name
         )
 
 

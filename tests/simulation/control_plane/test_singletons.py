@@ -15,7 +15,7 @@ from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.queries import singletons
 from orchestrator.core.services import changes
 from orchestrator.core.services.canaries import turn_update_into_canary
-from orchestrator.core.services.undoing import earlier_revision
+from orchestrator.core.services.undoing import default_rollback_revision
 from orchestrator.core.store import Update, copy_of
 from tests.support.simulations.control_plane.leasing import LeasingWorld
 from tests.support.simulations.control_plane.pods import PodRules, pod
@@ -171,7 +171,7 @@ def live(seed: int, **defects: bool) -> None:
                 world.set_availability(node_id, rng.choice((types.AVAILABILITY_ACTIVE, types.AVAILABILITY_DRAIN)))
             case 4:
                 world.update_service(beat.id, lambda spec, step=step: spec.task.container.env.append(f"V{step}=1"))
-            case 5 if earlier_revision(world.snapshot, beat):
+            case 5 if default_rollback_revision(world.snapshot, beat):
                 world.roll_back(beat.id)
             case 6 if world.agents[node_id].reachable:
                 world.pause(node_id, rng.choice((3.0, 25.0, 100.0)), whole_host=rng.random() < 0.5)

@@ -10,7 +10,7 @@ from swarm.v1.sources_pb2 import Source
 
 from orchestrator.core.store import Create, kinds
 from orchestrator.features.delivery.sources import budget
-from orchestrator.features.delivery.sources.repository import Polled
+from orchestrator.features.delivery.sources.repository import PollResult
 from orchestrator.features.delivery.sources.workers import OnLog
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from tests.support.simulations.control_plane.requests import RequestWorld
@@ -28,13 +28,13 @@ class Repositories:
         self.fetches: Counter[str] = Counter()
         self.most_bytes = 0
 
-    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace) -> Polled:
+    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace) -> PollResult:
         if (head := self.heads[source.id]) == known_commit:
-            return Polled(head)
+            return PollResult(head)
         os.pwrite(workspace.image, head.encode() * SIZE, 0)
         self.waiting[source.id] = workspace
         self.fetches[source.id] += 1
-        return Polled(head, head)
+        return PollResult(head, head)
 
     async def deploy(
         self, source: Source, deployment_id: str, workspace: SourceWorkspace, on_log: OnLog

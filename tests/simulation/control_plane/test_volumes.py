@@ -25,8 +25,8 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.objects import plain
 from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.node_data import data_only_on
-from orchestrator.features.findings.stacks.unfinished import unfinished_findings
+from orchestrator.core.volumes.node_data import data_existing_only_on
+from orchestrator.features.findings.stacks.unfinished import unfinished_restore_or_deploy_findings
 from orchestrator.features.findings.storage.waits import explain_wait
 from orchestrator.features.findings.workloads.services import service_findings
 from tests.support.simulations.control_plane.world import World, service_spec
@@ -229,7 +229,7 @@ def test_a_service_starts_again_if_the_client_of_a_restore_is_gone() -> None:
     stop_for_restore(0)
     world.run(600)
     assert not world.serving(db), "its volume is empty"
-    assert [each.kind for each in unfinished_findings(world.snapshot)] == ["restore-unfinished"]
+    assert [each.kind for each in unfinished_restore_or_deploy_findings(world.snapshot)] == ["restore-unfinished"]
 
     world.set_stopped(db, True)
     stop_for_restore(15)
@@ -297,9 +297,9 @@ def test_a_task_still_waits_if_its_node_was_removed() -> None:
     world.cut(primary)
     world.run(60)
     assert waits(world, db)
-    assert [(each.name, each.services) for each in data_only_on(world.snapshot, world.snapshot.nodes[primary])] == [
-        ("data", ["db"])
-    ]
+    assert [
+        (each.name, each.services) for each in data_existing_only_on(world.snapshot, world.snapshot.nodes[primary])
+    ] == [("data", ["db"])]
     assert world.remove_node(primary)
     world.run(60)
     assert f"its volume data is on {primary}, which was removed from the swarm" in waits(world, db)

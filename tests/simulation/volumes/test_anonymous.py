@@ -5,10 +5,14 @@ from swarm.specs.storage.anonymous import set_aside_name
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
-from orchestrator.core.volumes.anonymous import volumes_with_data
-from orchestrator.core.volumes.emptying import mounts_left_by_change, replacements, replacements_losing_files
-from orchestrator.core.volumes.node_data import data_only_on
-from orchestrator.core.volumes.usage import services_using
+from orchestrator.core.volumes.anonymous import anonymous_volumes_with_data
+from orchestrator.core.volumes.emptying import (
+    find_volume_replacements,
+    mounts_dropped_by_change,
+    replacements_losing_files,
+)
+from orchestrator.core.volumes.node_data import data_existing_only_on
+from orchestrator.core.volumes.usage import service_names_by_volume
 from orchestrator.features.findings.storage.volumes import volume_findings
 from tests.support.simulations.control_plane.world import service_spec
 from tests.support.simulations.volumes.anonymous_world import (
@@ -128,7 +132,7 @@ def test_after_a_long_silence_it_starts_elsewhere_and_the_old_files_neither_retu
     world.run(30)
     assert world.read() == {"new"} and world.disks[home] == {name: {"old"}}
     assert "/data" in world.findings()["files-left-behind"].problem
-    assert services_using(world.snapshot)[name] == {"cache"}, "no prune takes it"
+    assert service_names_by_volume(world.snapshot)[name] == {"cache"}, "no prune takes it"
 
 
 def test_after_the_removal_of_its_node_status_says_that_the_slot_runs_without_its_files() -> None:
@@ -250,7 +254,7 @@ def test_the_volumes_of_a_removed_service_are_set_aside_also_on_a_node_that_retu
     world.run(30)
     assert world.set_aside() == [{"new"}, {"the old one"}]
     assert not list(volume_findings(world.snapshot, world.now)) and not any(
-        data_only_on(world.snapshot, each) for each in world.snapshot.nodes
+        data_existing_only_on(world.snapshot, each) for each in world.snapshot.nodes
     )
 
 
@@ -326,7 +330,9 @@ def test_a_deployment_that_leaves_the_data_needs_consent(name: str, source: str 
         wanted.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=source, target=PATH)
 
     def lost() -> list[str]:
-        found = replacements(world.snapshot, mounts_left_by_change(world.snapshot, [service.spec], [wanted]))
+        found = find_volume_replacements(
+            world.snapshot, mounts_dropped_by_change(world.snapshot, [service.spec], [wanted])
+        )
         return [each.old for each in replacements_losing_files(world.snapshot, found)]
 
     assert not lost()
@@ -342,7 +348,7 @@ def test_dropping_the_mount_that_brought_the_files_back_needs_consent(target: st
     of_files = world.snapshot.services[world.cache].spec
     by_hand = copy_of(world.snapshot.services[world.cache]).spec
     by_hand.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=name, target=target)
-    found = replacements(world.snapshot, mounts_left_by_change(world.snapshot, [by_hand], [of_files]))
+    found = find_volume_replacements(world.snapshot, mounts_dropped_by_change(world.snapshot, [by_hand], [of_files]))
     assert [each.old for each in replacements_losing_files(world.snapshot, found)] == [name] * is_emptied
 
 
@@ -364,4 +370,4 @@ def test_a_status_cannot_name_an_anonymous_volume_that_no_node_could_have(stem: 
     task = types.Task(service_id="s", slot=1)
     for each in (stem, "cache.1"):
         task.status.anonymous_volumes.add(target=PATH, name=f"{each}.anonymous-s-abcdef-t")
-    assert [each.name for each in volumes_with_data(task)] == ["cache.1.anonymous-s-abcdef-t"]
+    assert [each.name for each in anonymous_volumes_with_data(task)] == ["cache.1.anonymous-s-abcdef-t"]

@@ -11,21 +11,21 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import MoveVolumeRequest, PromoteVolumeRequest
 from swarm.v1.stacks_pb2 import Stack
 
-from agent.volumes.copies import About
+from agent.volumes.copies import VolumeMetadata
 from orchestrator.api.volumes.checks import check_dispensable
 from orchestrator.api.volumes.moves import move_volume
 from orchestrator.api.volumes.promotion import promote
-from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
+from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, PendingNodeChanges, Ready
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.core.volumes.contents import nodes_never_given_volume
 from orchestrator.core.volumes.given_volumes import (
     MAX_UNREPORTED,
-    give_volumes,
-    record_after_report,
+    given_volumes_after_report,
+    record_given_volumes,
     record_volumes_of_removed_tasks,
 )
-from orchestrator.core.volumes.removal import volume_users
-from orchestrator.core.volumes.usage import holders_of
+from orchestrator.core.volumes.removal import volumes_protected_from_removal
+from orchestrator.core.volumes.usage import nodes_with_current_files
 from tests.support.effort import at_most_lines
 from tests.support.simulations.control_plane.world import World
 from tests.support.simulations.volumes.histories import Operator
@@ -55,7 +55,7 @@ def invent(world: VolumeWorld, node_id: str, *, diverged: bool) -> None:
     world.given_up["data"].add(-1)
     if diverged:
         version = versions.advanced(types.ContentsVersion(term=types.Term(series=7, number=1)), new_branch=7)
-        disk.notes["data"] = About(volume="data", volume_id="other", generation=9, version=version)
+        disk.notes["data"] = VolumeMetadata(volume="data", volume_id="other", generation=9, version=version)
     world.report_volumes(node_id)
 
 
@@ -85,7 +85,7 @@ def forget_records(world: VolumeWorld) -> None:
 
 
 def tell(world: VolumeWorld, node_id: str, intent: NodeIntent) -> None:
-    intents = NodeIntents()
+    intents = PendingNodeChanges()
     intents.put(node_id, intent)
     world.commit("dispatcher", intents.changes(world.snapshot, world.now))
 
@@ -118,7 +118,7 @@ def test_a_false_report_takes_no_recreated_service_from_its_data(diverged: bool)
     world = running()
     remove_service(world)
     invent(world, "n3", diverged=diverged)
-    assert [node.id for node in holders_of(world.snapshot, "data")] == ["n2"]  # for clones and snapshots
+    assert [node.id for node in nodes_with_current_files(world.snapshot, "data")] == ["n2"]  # for clones and snapshots
     assert deploy(world) == ["n2"]
 
 
@@ -146,7 +146,7 @@ def test_a_false_report_does_not_hold_up_a_service_whose_volume_is_still_empty()
 def test_a_false_report_makes_no_conflict_of_plain_volumes_with_a_common_past() -> None:
     world = running()
     before, host = world.containers(), world.hosts["n3"]
-    world._api(give_volumes(world.snapshot, "n3", ["data"]))
+    world._api(record_given_volumes(world.snapshot, "n3", ["data"]))
     host.boot_from(world.hosts["n2"].disk)
     host.provide("data", world.now)
     world.run(30)
@@ -161,7 +161,7 @@ def test_the_operator_can_remove_ignored_contents_but_no_prune_does() -> None:
     world = running()
     invent(world, "n4", diverged=True)
     check_dispensable(world.snapshot, world.snapshot.nodes["n4"], "data")
-    assert volume_users(world.snapshot, "n4", ["data"]).newest == ["data"]
+    assert volumes_protected_from_removal(world.snapshot, "n4", ["data"]).newest == ["data"]
     with pytest.raises(InUse, match="has the data of service"):
         check_dispensable(world.snapshot, world.snapshot.nodes["n2"], "data")
 
@@ -325,7 +325,7 @@ def test_the_record_keeps_only_the_latest_names_that_were_never_reported() -> No
     world = running()
     names = [f"v{number}" for number in range(MAX_UNREPORTED + 5)]
     for name in names:
-        world._api(give_volumes(world.snapshot, "n2", [name]))
+        world._api(record_given_volumes(world.snapshot, "n2", [name]))
     world.run(10)
     assert given(world, "n2") == ["data", *names[5:]]
 
@@ -345,7 +345,7 @@ def test_the_mounts_of_many_replicas_are_read_once_and_each_slot_keeps_its_own_v
     new = copy_of(old)
     new.description.missing_volumes.extend(["shared", "slot1", "slot2", "slot3"])
     with at_most_lines(3_000):
-        record = record_after_report(world.snapshot, old, new)
+        record = given_volumes_after_report(world.snapshot, old, new)
     assert list(record.names) == ["shared", "slot1", "slot2"]
 
     removals = [Remove(kinds.TASK, task.id) for task in world.snapshot.tasks]

@@ -8,8 +8,8 @@ from swarm.rules import volume_versions as versions
 from swarm.v1.types_pb2 import Term
 
 from orchestrator.core.volumes import contents as known_contents
-from orchestrator.core.volumes.removal import volume_users
-from orchestrator.core.volumes.writers import OldWriters
+from orchestrator.core.volumes.removal import volumes_protected_from_removal
+from orchestrator.core.volumes.writers import StoppingWriters
 from tests.support.simulations.volumes.histories import Operator, live
 from tests.support.simulations.volumes.world import VolumeWorld
 
@@ -148,7 +148,9 @@ def test_dockers_clients_may_remove_the_leftover_of_a_move_but_not_the_newest_co
     world, _ = running_on("n3", data=set())
     world.remove_service(world.db.id)
     world.run(30)
-    assert [list(volume_users(world.snapshot, node_id, ["data"]).newest) for node_id in ("n1", "n3")] == [[], ["data"]]
+    assert [
+        list(volumes_protected_from_removal(world.snapshot, node_id, ["data"]).newest) for node_id in ("n1", "n3")
+    ] == [[], ["data"]]
 
 
 def test_a_restore_after_a_move_waits_also_if_the_newer_node_is_down() -> None:
@@ -179,7 +181,7 @@ DEFECTS = {
     ),
     "no versions": (volume_versions, "compare", lambda *_: volume_versions.Relation.OLDER),
     "no conflicts": (known_contents, "may_conflict", lambda *_: False),
-    "no wait": (OldWriters, "why_task_must_wait", lambda *_: ""),
+    "no wait": (StoppingWriters, "why_task_must_wait", lambda *_: ""),
 }
 
 

@@ -17,10 +17,10 @@ from orchestrator.api.nodes.changes import remove_node
 from orchestrator.api.nodes.losses import only_here, removal_warnings
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.cli.formatting.forecasts import forecast_lines
-from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntents
+from orchestrator.core.dispatcher.leader.nodes import Down, PendingNodeChanges
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.core.volumes.refusals import why_not_leave, why_not_replace
+from orchestrator.core.volumes.refusals import why_node_cannot_be_replaced, why_node_cannot_leave
 from orchestrator.features.findings.teams import member_of
 from tests.support.simulations.advice.cases import change
 from tests.support.simulations.control_plane.actions import drain
@@ -41,7 +41,7 @@ def holding(*volumes: dict) -> World:
 
 
 def refusal(world: World, node_id: str = "n3") -> str:
-    return why_not_leave(world.snapshot, world.snapshot.nodes[node_id])
+    return why_node_cannot_leave(world.snapshot, world.snapshot.nodes[node_id])
 
 
 def remove(world: World, node_id: str = "n3", *, force: bool = False) -> None:
@@ -66,7 +66,7 @@ def test_an_idle_volume_keeps_its_node_until_a_drain_has_moved_it() -> None:
     assert refusal(world) == 'only node "n3" has the volume data; move its volumes with `swarmctl node drain n3`'
     assert predicted(world, without=["n3"])["data"].outcome == "needs-person"
     assert ask(world, brief=True).summary == "without n3, the volume data would not return by itself"
-    assert not why_not_replace(world.snapshot, world.snapshot.nodes["n3"]), "it drains the node"
+    assert not why_node_cannot_be_replaced(world.snapshot, world.snapshot.nodes["n3"]), "it drains the node"
     drain(world, "n3")
     world.run(130)
     assert not refusal(world) and "data" not in predicted(world, without=["n3"])
@@ -82,7 +82,7 @@ def test_a_dead_node_with_the_only_contents_goes_only_by_force() -> None:
     node = world.snapshot.nodes["n3"]
     with pytest.raises(FailedPrecondition, match=r"has the volume data; bring it back.*--force"):
         remove(world)
-    assert "the volume data" in (why := why_not_replace(world.snapshot, node)) and "--force" not in why
+    assert "the volume data" in (why := why_node_cannot_be_replaced(world.snapshot, node)) and "--force" not in why
     (dry_run,) = ask(world, remove="n3").forecasts
     assert "--force" in dry_run.refusal and [each.name for each in dry_run.effects] == ["data"]
     assert dry_run.effects[0].outcome == "needs-person"
@@ -155,7 +155,7 @@ def test_some_volumes_of_running_tasks_cause_no_refusal(kind: str) -> None:
     world.create_service("db", spec)
     world.run(30)
     assert bool(refusal(world)) == (kind == "empty")
-    assert not why_not_leave(world.snapshot, world.snapshot.nodes["n3"], ["data"])
+    assert not why_node_cannot_leave(world.snapshot, world.snapshot.nodes["n3"], ["data"])
 
 
 def test_a_directory_that_binds_a_slot_keeps_its_node_from_being_replaced() -> None:
@@ -166,7 +166,7 @@ def test_a_directory_that_binds_a_slot_keeps_its_node_from_being_replaced() -> N
     (task,) = world.tasks(db)
     assert not refusal(world, task.node_id)
     change(world, task, status={"changed_directories": ["/srv/db"]})
-    why = why_not_replace(world.snapshot, world.snapshot.nodes[task.node_id])
+    why = why_node_cannot_be_replaced(world.snapshot, world.snapshot.nodes[task.node_id])
     assert "`swarmctl volume promote --empty db:/srv/db`" in why and "--label-add swarm.fresh=true db`" in why
     assert why == refusal(world, task.node_id) and why.index("node drain") < why.index("promote")
     effects = predicted(world, without=[task.node_id])
@@ -216,7 +216,7 @@ def test_a_written_anonymous_volume_keeps_its_node_although_its_task_would_not_w
 
 
 def test_the_last_report_of_a_node_that_leaves_counts() -> None:
-    world, intents = holding({"name": "data"}), NodeIntents()
+    world, intents = holding({"name": "data"}), PendingNodeChanges()
     intents.put("n3", Down("left", types.NODE_CAUSE_LEFT))
     world.commit("dispatcher", intents.changes(world.snapshot, world.now))
     (left,) = (each for each in findings_of(world) if each.kind == "left")

@@ -6,7 +6,7 @@ from swarm.v1.control_pb2 import MoveServiceRequest
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, PUBLISH_MODE_HOST, ServiceSpec
 
 from orchestrator.api.volumes.moves import move
-from orchestrator.core.volumes.departures import departures
+from orchestrator.core.volumes.departures import drain_outcomes
 from tests.support.simulations.control_plane.world import service_spec
 from tests.support.simulations.volumes.many import ManyVolumes
 
@@ -94,7 +94,7 @@ def test_the_volumes_of_one_drain_do_not_count_on_the_same_room() -> None:
     world = ManyVolumes(nodes=2)
     world.create_service("small", reserving(1, "n2"))
     world.start("a", "a", on="n1", memory=2 * GIB), world.start("b", "b", on="n1", memory=2 * GIB)
-    assert [each.name for each in departures(world.snapshot, world.snapshot.nodes["n1"]) if each.cause] == ["b"]
+    assert [each.name for each in drain_outcomes(world.snapshot, world.snapshot.nodes["n1"]) if each.cause] == ["b"]
     assert world.drain("n1", 60) == {"b": "NO_ROOM"} and world.home("a") == "n2"
 
 

@@ -6,13 +6,13 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.services.changes import create_service
-from orchestrator.core.services.inherited_files import inherited_files_warnings
+from orchestrator.core.services.inherited_files import old_image_files_warnings
 from orchestrator.core.store import Update, copy_of
-from orchestrator.core.volumes.departures import departures
-from orchestrator.core.volumes.node_data import data_only_on
-from orchestrator.core.volumes.usage import services_using
-from orchestrator.features.delivery.releases.draft import Draft
-from orchestrator.features.delivery.releases.reverting import as_rollback
+from orchestrator.core.volumes.departures import drain_outcomes
+from orchestrator.core.volumes.node_data import data_existing_only_on
+from orchestrator.core.volumes.usage import service_names_by_volume
+from orchestrator.features.delivery.releases.draft import DraftTransaction
+from orchestrator.features.delivery.releases.reverting import convert_update_to_rollback
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.stacks.plan import Remove
 from tests.support.simulations.control_plane.world import service_spec
@@ -32,7 +32,7 @@ def is_quiet(world: AnonymousWorld) -> bool:
 def warnings_for(world: AnonymousWorld, image: str) -> list[str]:
     service = copy_of(world.snapshot.services[world.cache])
     service.spec.task.container.image = image
-    return list(inherited_files_warnings(world.snapshot, service))
+    return list(old_image_files_warnings(world.snapshot, service))
 
 
 @pytest.mark.parametrize("order", [start_first, stop_first])
@@ -44,7 +44,7 @@ def test_a_new_image_does_not_get_what_the_old_one_wrote_at_its_start_and_a_roll
     assert len(world.containers()) == 2 or order is stop_first
     world.run(60)
     assert world.read() == {"v2"} and world.set_aside() == [first] and is_quiet(world)
-    assert name not in services_using(world.snapshot), "a prune may take it"
+    assert name not in service_names_by_volume(world.snapshot), "a prune may take it"
     world.roll_back(world.cache)
     world.run(60)
     assert world.mounts[world.task().id].name == name and world.set_aside() == [{"v2"}] and is_quiet(world)
@@ -110,17 +110,17 @@ def test_an_interchangeable_replica_leaves_a_lost_node_at_once_and_that_node_may
     world.crash(lost := world.task().node_id)
     world.run(25)
     assert world.task().node_id != lost and is_quiet(world)
-    assert not data_only_on(world.snapshot, world.snapshot.nodes[lost])
+    assert not data_existing_only_on(world.snapshot, world.snapshot.nodes[lost])
 
 
 def test_a_drain_moves_no_volume_of_an_interchangeable_replica() -> None:
     world = written_replicas()
     node_id = world.task().node_id
-    assert not departures(world.snapshot, world.snapshot.nodes[node_id])
+    assert not drain_outcomes(world.snapshot, world.snapshot.nodes[node_id])
     world.set_availability(node_id, types.AVAILABILITY_DRAIN)
     world.run(30)
     assert world.task().node_id != node_id and not world.snapshot.volumes and world.set_aside() == [{"1"}]
-    assert not departures(world.snapshot, world.snapshot.nodes[node_id])
+    assert not drain_outcomes(world.snapshot, world.snapshot.nodes[node_id])
 
 
 def test_a_slot_keeps_only_its_largest_and_its_newest_volume_and_only_for_a_week() -> None:
@@ -186,7 +186,7 @@ def test_pruning_a_service_says_when_its_data_is_deleted(has_data: bool) -> None
     world = AnonymousWorld()
     if has_data:
         world.write("rows")
-    draft = Draft(world.snapshot, Release(stack="shop"), world.now, world.new_id)
+    draft = DraftTransaction(world.snapshot, Release(stack="shop"), world.now, world.new_id)
     draft.run([Remove("service", world.snapshot.services[world.cache])])
     warning = "the data of cache at /data is deleted in seven days; to get it back: swarmctl stack rollback shop"
     assert draft.release.warnings == ([warning] if has_data else [])
@@ -196,7 +196,9 @@ def create_again(world: AnonymousWorld, spec: types.ServiceSpec, *, is_rollback:
     spec.name = "cache"
     changes = create_service(world.snapshot, spec, ids=world.new_id).changes
     if is_rollback:
-        changes = as_rollback(world.snapshot, "cache", changes, Release(restores=1), world.now, ids=world.new_id)
+        changes = convert_update_to_rollback(
+            world.snapshot, "cache", changes, Release(restores=1), world.now, ids=world.new_id
+        )
     world.commit("api", changes)
     world.cache = world.snapshot.services.by_name("cache").id
 

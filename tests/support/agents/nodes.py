@@ -118,7 +118,7 @@ class Node:
         async with asyncio.timeout(10):
             await session.begun.wait()
             member.tasks.apply(mirror_of(make_revision(), *(make_task(task_id) for task_id in task_ids)))
-            await until(lambda: member.tasks.by_state()["running"] >= len(task_ids))
+            await until(lambda: member.tasks.count_by_state()["running"] >= len(task_ids))
         return member, session
 
     async def close(self) -> None:

@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.tasks import data
 from agent.tasks.supervisor import TaskSupervisor
-from agent.volumes.listing import Settled
+from agent.volumes.listing import SettledFiles
 from agent.volumes.replication import capture
 from tests.support.agents.fakes import FakeHost
 
@@ -46,10 +46,10 @@ async def agents(tmp_path: Path) -> AsyncIterator[Agents]:
 
 @pytest.fixture
 async def rows(agents: Agents, monkeypatch: pytest.MonkeyPatch) -> Path:
-    async def settle(*_: object) -> Settled:
-        return Settled()  # without a sync of the machine's disk, no file is settled
+    async def settle(*_: object) -> SettledFiles:
+        return SettledFiles()  # without a sync of the machine's disk, no file is settled
 
-    monkeypatch.setattr(capture, "settle", settle)
+    monkeypatch.setattr(capture, "sync_running_writes", settle)
     monkeypatch.setattr(data, "has_sent_data", AsyncMock(return_value=False))
     monkeypatch.setattr(data, "count_traffic", AsyncMock())
     await agents.host.volumes.create(types.VolumeSpec(name="data"))

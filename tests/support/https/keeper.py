@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
-from orchestrator.features.https.keeper import CertificateKeeper, Client
+from orchestrator.features.https.keeper import AcmeClient, CertificateKeeper
 from orchestrator.features.https.state import CertificateState, certificate_state
 from tests.support.managers.api import Api
 
@@ -29,7 +29,7 @@ class Sites:
         self.clock = api.service.clock = SystemClock()
 
     @contextlib.asynccontextmanager
-    async def leading(self, client: Client = no_client) -> AsyncIterator[None]:
+    async def leading(self, client: AcmeClient = no_client) -> AsyncIterator[None]:
         api = self.api
         keeper = CertificateKeeper(
             api.store, api.transactions, clock=self.clock, ids=api.ids, in_lab=True, client=client

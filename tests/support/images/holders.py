@@ -62,7 +62,7 @@ class Swarm:
 
     def publish(self, name: str, content: str, node_id: str, *bases: str) -> str:
         self.disks[node_id].add(image_id(content))
-        image = publishing.image_of([variant(content, node_id)])
+        image = publishing.image_from_variants([variant(content, node_id)])
         image.bases.extend(bases)
         self.commit(publishing.publish(self.snapshot, image, [name], self.now))
         return image.id
@@ -70,7 +70,7 @@ class Swarm:
     def build(self, name: str, content: str, node_id: str, *bases: str) -> str:
         """Publishes an image as `stack deploy` does."""
         self.disks[node_id].add(image_id(content))
-        image = publishing.image_of([variant(content, node_id)])
+        image = publishing.image_from_variants([variant(content, node_id)])
         image.bases.extend(bases)
         self.commit(publishing.publish_build(self.snapshot, image, [name], f"inputs of {content}", self.now))
         return image.id
@@ -133,7 +133,9 @@ class Swarm:
                 for holder in each.holders:
                     if holder.node_id != node_id:
                         continue
-                    sources = (self.disks[node.id] for node in catalog.holders_of(self.snapshot, each.image_id))
+                    sources = (
+                        self.disks[node.id] for node in catalog.nodes_that_can_send(self.snapshot, each.image_id)
+                    )
                     if not holder.confirmed and node_id not in self.stuck and any(each.image_id in d for d in sources):
                         self.disks[node_id].add(each.image_id)
                     if (present := each.image_id in self.disks[node_id]) != holder.confirmed:

@@ -34,7 +34,7 @@ from orchestrator.core.identity.membership import bootstrap_objects
 from orchestrator.core.store import Change, Snapshot, Store, Transactions
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.notifications.notifier import Notifier
-from orchestrator.features.notifications.webhook import receiver
+from orchestrator.features.notifications.webhook import redacted_url
 from orchestrator.manager.bootstrap import with_defaults
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
@@ -168,7 +168,7 @@ class Api:
 
     async def _post(self, url: str, body: bytes) -> None:
         if url.endswith("/broken"):
-            raise Unavailable(f"{receiver(url)} refused the message (HTTP 500)")
+            raise Unavailable(f"{redacted_url(url)} refused the message (HTTP 500)")
         self.sent.append((url, body))
 
     async def _pause(self, seconds: float) -> None:

@@ -40,7 +40,7 @@ from orchestrator.api.nodes.proxy import NodeCalls
 from orchestrator.api.nodes.system import SystemService
 from orchestrator.client.target import Endpoint
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.core.teams.sight import is_hidden_from
+from orchestrator.core.teams.visibility import is_hidden_from
 from orchestrator.docker_api.apis import LIMITS, api_of_node
 from orchestrator.docker_api.remote import LocalDaemon, RemoteManagers
 from orchestrator.docker_api.tls import TlsListener

@@ -17,10 +17,10 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers import ControlLoop
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.hub import LeaderSide
-from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodes
+from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodeDetector
 from orchestrator.core.dispatcher.relay.client import RelayClient
 from orchestrator.core.dispatcher.relay.server import RelayServicer
 from orchestrator.core.services.changes import create_service
@@ -101,7 +101,7 @@ class Manager:
         if not leadership.is_leader:
             return RelayClient(hub, lambda: RelayChannel(swarm.managers[swarm.log.leader]), rng=swarm.rng)
         self.start(ControlLoop(swarm.store, self.transactions, clock=swarm.loop, new_id=swarm.ids).run())
-        probes = SlowNodes(lambda node: HostProbe(swarm.hosts[node.id], swarm.loop.time()))
+        probes = SlowNodeDetector(lambda node: HostProbe(swarm.hosts[node.id], swarm.loop.time()))
         self.leading = LeaderSide(hub, self.transactions, probes, previous_leader=previous)
         return self.leading
 
@@ -220,7 +220,7 @@ class Swarm:
     def all_run(self):
         """Whether the hosts that can be reached run as many containers as wanted, and the store knows it."""
         snapshot = self.store.snapshot()
-        counts = TaskCounts(snapshot).of(snapshot.services.by_name("web"))
+        counts = TaskCounter(snapshot).of(snapshot.services.by_name("web"))
         return (
             counts.desired == counts.running == sum(len(host.running) for host in self.hosts.values() if host.reachable)
         )

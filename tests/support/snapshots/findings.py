@@ -13,7 +13,7 @@ from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.features.findings import Observed
-from orchestrator.features.findings.finding import Failing
+from orchestrator.features.findings.finding import FailingService
 from orchestrator.features.findings.routes.traffic import failing_services
 
 NOW = 1_800_000_000.0
@@ -83,6 +83,8 @@ def running(revision: str = "r", since: float = 3600) -> Snapshot:
     return swarm(routed, serving, types.Cluster(id="c"))
 
 
-def judged(snapshot: Snapshot, traffic: Traffic, before: dict[str, Failing], now: float) -> dict[str, Failing]:
+def judged(
+    snapshot: Snapshot, traffic: Traffic, before: dict[str, FailingService], now: float
+) -> dict[str, FailingService]:
     """Nothing has failed in the last seconds, so only the rule for most requests applies."""
     return failing_services(snapshot, traffic, Traffic(), before, now)

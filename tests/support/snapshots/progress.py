@@ -5,7 +5,7 @@ from typing import Any
 from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.progress import RolloutProgress, measure
+from orchestrator.core.controllers.progress import RolloutProgress, measure_rollout
 from orchestrator.core.store import Create, Snapshot
 
 RUNNING, SHUTDOWN, FAILED = types.TASK_STATE_RUNNING, types.TASK_STATE_SHUTDOWN, types.TASK_STATE_FAILED
@@ -64,4 +64,4 @@ def measured(
     before: types.UpdateStatus | None = None,
     now: float = NOW,
 ) -> RolloutProgress:
-    return measure(snapshot(subject, *objects), subject, before or types.UpdateStatus(), now)
+    return measure_rollout(snapshot(subject, *objects), subject, before or types.UpdateStatus(), now)

@@ -6,7 +6,7 @@ from swarm.basics.clock import timestamp
 from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.volumes.evictions import Evictions
+from orchestrator.core.controllers.volumes.evictions import VolumeEvictions
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.core.store.faults import STRICT
 
@@ -59,7 +59,7 @@ def drain(snapshot: Snapshot) -> dict[str, str]:
     """Drains n1. Returns where each volume goes."""
     drained = copy_of(snapshot.nodes["n1"])
     drained.spec.availability = types.AVAILABILITY_DRAIN
-    evictions = Evictions(snapshot.with_changes([Update(drained)]), 2000.0, map(str, count()).__next__)
+    evictions = VolumeEvictions(snapshot.with_changes([Update(drained)]), 2000.0, map(str, count()).__next__)
     evictions.decide(STRICT)
     return {each.spec.name: each.home.next_node_id for each in evictions.snapshot.volumes}
 

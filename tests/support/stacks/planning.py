@@ -11,7 +11,7 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.core import store
 from orchestrator.core.objects import networks, plain
 from orchestrator.core.services import changes as services
-from orchestrator.core.services.closed_paths import close_paths
+from orchestrator.core.services.closed_paths import close_protected_paths
 from orchestrator.core.services.routes import take_routes_from_stack
 from orchestrator.core.store import kinds
 from orchestrator.stacks.model import CurrentObjects, Stack
@@ -92,7 +92,7 @@ class Swarm:
                 )
                 changes = plain.update_object(snapshot, kind, request, ids=ids)
             case Remove(kind="service"):
-                changes = [store.Remove(kind, stored.id), *close_paths(snapshot, stored)]
+                changes = [store.Remove(kind, stored.id), *close_protected_paths(snapshot, stored)]
             case Remove(kind="network"):
                 changes = networks.remove_network(snapshot, stored)
             case Remove():

@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.host.layout import Directories
-from agent.volumes.replication.comparison.receiver import ComparedCopies
+from agent.volumes.replication.comparison.receiver import ChecksumResponder
 from agent.volumes.replication.primary import PrimaryVolumes
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.store import SwarmHooks, VolumeStore
@@ -61,7 +61,7 @@ class Agent:
             is_leased=lambda _: False,
         )
         store.swarm = SwarmHooks(self.node_id, declared={"data": pair.volume}.get, changed=self.primaries.changed)
-        self.compared = ComparedCopies(store, pair.clock)
+        self.compared = ChecksumResponder(store, pair.clock)
         self.service = NodeCopiesService(
             store.copies, self.node_id, lambda: [pair.volume], self.primaries.changed, compared=self.compared
         )

@@ -18,14 +18,14 @@ from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.host.disk import scratch
-from agent.volumes.blocks.patches import Baseline
+from agent.volumes.blocks.patches import PatchBaseline
 from agent.volumes.copies import CopyStore
 from agent.volumes.file_lists import write_list
-from agent.volumes.listing import Settled
+from agent.volumes.listing import SettledFiles
 from agent.volumes.replication import transfer
 from agent.volumes.replication.capture import Limits
 from agent.volumes.replication.service import NodeCopiesService
-from agent.volumes.replication.transfer import CopyTarget, Steps, send
+from agent.volumes.replication.transfer import CopyTarget, PassState, send
 from tests.support.managers.certificates import WORKER, TestAuthority
 
 AUTHORITY = TestAuthority()
@@ -48,7 +48,7 @@ class Copying:
         )
         self.service = NodeCopiesService(self.copies, "n2", lambda: [self.volume])
         self.port = 0
-        self.baseline = Baseline()
+        self.baseline = PatchBaseline()
         self.limits = Limits()
         self.stall_timeout = transfer.STALL_TIMEOUT
 
@@ -71,8 +71,8 @@ class Copying:
         if complete:
             start.contents_at.CopyFrom(timestamp(at))
         with tempfile.TemporaryFile() as listing:
-            await write_list(self.source, Settled(time.time() + (60 if settled else -60)), listing)
-            steps = Steps(listing)
+            await write_list(self.source, SettledFiles(time.time() + (60 if settled else -60)), listing)
+            steps = PassState(listing)
             steps.go.set()
             steps.valid.set()
             async with asyncio.timeout(20):

@@ -6,8 +6,8 @@ from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import ContainerOwner, Directories
-from agent.volumes.copies import About, write_about
-from agent.volumes.replication.generations import activate
+from agent.volumes.copies import VolumeMetadata, write_metadata
+from agent.volumes.replication.generations import put_chosen_files_into_use
 from agent.volumes.store import VolumeStore
 from tests.support.clock import ManualClock
 
@@ -41,10 +41,10 @@ class Node:
         files = self.store.copies.complete_directory("data")
         files.mkdir(parents=True)
         (files / "note").write_text(content)
-        about = About(volume="data", volume_id=volume_id, generation=1, contents_at=COPIED_AT)
-        write_about(files.parent / "about", about)
+        about = VolumeMetadata(volume="data", volume_id=volume_id, generation=1, contents_at=COPIED_AT)
+        write_metadata(files.parent / "about", about)
 
     async def activate(self, wanted: types.Volume) -> str:
         """Returns what a container would find."""
-        await activate(self.store, wanted, "n2", CLOCK)
+        await put_chosen_files_into_use(self.store, wanted, "n2", CLOCK)
         return (self.place / "note").read_text() if self.place.exists() else ""

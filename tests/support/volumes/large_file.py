@@ -49,7 +49,7 @@ def write_page(table: Path, number: int) -> None:
         os.pwrite(file.fileno(), os.urandom(PAGE), number * PAGE)
 
 
-async def copy(copying: Copying, while_frozen: Callable[[], object] = lambda: None) -> rounds.Round:
+async def copy(copying: Copying, while_frozen: Callable[[], object] = lambda: None) -> rounds.RoundResult:
     """One round. Checks the copy unless the round has problems."""
     frozen = []
 

@@ -10,7 +10,7 @@ from swarm.v1.control_pb2 import Backup
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupSet, Node, Volume
 
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.core.volumes.backups.sets import due_sets
+from orchestrator.core.volumes.backups.sets import due_backup_sets
 from tests.support.volumes.backups import backup
 
 DAY = 86400
@@ -72,5 +72,5 @@ def test_a_set_is_partial_without_a_volume_that_has_files_but_no_primary_node_ye
         for name in ("s_rows", "s_files")
     )
     rows.home.node_id = "n1"
-    (due,) = due_sets(Snapshot().with_changes([Create(node), Create(rows), Create(files)]), DAY)
+    (due,) = due_backup_sets(Snapshot().with_changes([Create(node), Create(rows), Create(files)]), DAY)
     assert [each.id for each in due.volumes] == ["s_rows"] and due.is_partial == has_files

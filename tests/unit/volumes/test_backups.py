@@ -12,7 +12,7 @@ from swarm.v1.stacks_pb2 import Stack
 from orchestrator.core.objects.backups import check_secret, check_secret_update
 from orchestrator.core.objects.plain import PLAIN
 from orchestrator.core.store import Create, Snapshot, kinds
-from orchestrator.core.volumes.backups.schedule import RETRY, due_at, repository_of
+from orchestrator.core.volumes.backups.schedule import RETRY, backup_due_at, repository_for_next_backup
 from orchestrator.features.findings.storage.backups import LATE, backup_findings
 from tests.support.snapshots.volumes import node, volume, world
 
@@ -58,11 +58,11 @@ def backed_up() -> types.Volume:
 
 def test_a_backup_is_due_as_planned_soon_after_a_failure_and_at_once_with_new_settings() -> None:
     data = backed_up()
-    assert due_at(world(), data) == 2 * DAY
+    assert backup_due_at(world(), data) == 2 * DAY
     data.backup.problem = "no room"
-    assert due_at(world(), data) == DAY + 5 + RETRY
+    assert backup_due_at(world(), data) == DAY + 5 + RETRY
     data.spec.backups.target = "/larger"
-    assert due_at(world(), data) == 0
+    assert backup_due_at(world(), data) == 0
 
 
 def test_a_missing_backup_is_a_finding() -> None:
@@ -142,4 +142,4 @@ def test_all_backups_stay_while_a_restore_or_a_clone_needs_one(stack: dict[str, 
     data.spec.backups.secret, data.spec.backups.keep_last = "vault", 1
     stored = Stack(id="s", spec={"name": "shop"}, **stack), types.Secret(id="k", number=1, spec={"name": "vault"})
     snapshot = world().with_changes(map(Create, stored))
-    assert kept(repository_of(snapshot, data).plan) == {"last": MAX_KEPT if spares else 1}
+    assert kept(repository_for_next_backup(snapshot, data).plan) == {"last": MAX_KEPT if spares else 1}

@@ -20,9 +20,9 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.core.volumes.departures import departures
-from orchestrator.core.volumes.homes import is_lost, possible_users
+from orchestrator.core.volumes.departures import drain_outcomes
 from orchestrator.core.volumes.moves import finish_namesake_move
+from orchestrator.core.volumes.primary_nodes import is_primary_lost, services_that_may_use
 from tests.support.managers.api import ServedApi
 from tests.support.snapshots.volumes import drain, holder, node, service, task, volume, world
 
@@ -30,7 +30,7 @@ SNAPSHOT = "data.before-2027-01-01T000000"
 
 
 def verdicts(snapshot: Snapshot) -> dict[str, tuple[str, bool]]:
-    found = departures(snapshot, snapshot.nodes["n1"])
+    found = drain_outcomes(snapshot, snapshot.nodes["n1"])
     return {each.name: (control.StayCause.Name(each.cause).split("_", 2)[2], each.is_left_behind) for each in found}
 
 
@@ -93,9 +93,9 @@ def test_a_report_that_was_cut_may_hide_data_until_it_ends_with_leftovers() -> N
 def test_a_volume_is_not_lost_because_its_report_was_cut_off() -> None:
     source, data = holder(), volume()
     data.home.filled = True
-    assert is_lost(world(source, data), data)
+    assert is_primary_lost(world(source, data), data)
     source.description.problems.add(kind=INCOMPLETE)
-    assert not is_lost(world(source, data), data)
+    assert not is_primary_lost(world(source, data), data)
 
 
 def test_a_report_begins_with_moving_volumes_and_ends_with_leftovers() -> None:
@@ -202,7 +202,7 @@ def test_only_the_services_that_may_mount_a_volume_are_examined_for_it() -> None
     removed = service("old", "data")
     removed.removing = True
     snapshot = world(service(), service("web", "other"), service("each", "data-{{.Task.Slot}}"), removed)
-    assert [each.id for each in possible_users(snapshot, "data")] == ["db", "each"]
+    assert [each.id for each in services_that_may_use(snapshot, "data")] == ["db", "each"]
 
 
 def test_a_drain_fails_if_it_leaves_a_task_running(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

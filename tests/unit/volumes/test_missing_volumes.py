@@ -13,7 +13,7 @@ from agent.volumes.store import SwarmHooks
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.objects.task_table import MAX_ERROR, TaskLine, task_row
 from orchestrator.core.store import Snapshot, Update
-from orchestrator.core.volumes.waits import why_missing
+from orchestrator.core.volumes.waits import why_waits_for_missing_files
 from tests.support.volumes.two_nodes import STANDALONE, Swarm, mounting, swarm
 
 __all__ = ["swarm"]
@@ -96,7 +96,7 @@ def test_service_ps_shows_a_long_reason_whole() -> None:
     primary.description.missing_volumes.append("d" * 150)
     waiting.desired_state, waiting.status.state = types.TASK_STATE_RUNNING, types.TASK_STATE_PENDING
     waiting.status.cause = types.TASK_CAUSE_AWAITS_DATA
-    waiting.status.message = why_missing(Snapshot(), waiting, spec, primary).message
+    waiting.status.message = why_waits_for_missing_files(Snapshot(), waiting, spec, primary).message
     row = task_row(TaskLine(waiting, control.TaskNames(), history=False), True, 0.0)
     assert len(waiting.status.message) > MAX_ERROR
     assert Cell(waiting.status.message, "red") in row

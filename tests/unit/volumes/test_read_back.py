@@ -7,10 +7,10 @@ from swarm.v1.types_pb2 import Cluster, ReadBack
 
 from orchestrator.core.volumes.backups.read_back import (
     PARTS,
-    interval_of,
-    is_due,
+    is_verification_due,
     progress_after_failure,
     progress_after_result,
+    verification_interval,
 )
 
 HOUR, DAY = 3600, 24 * 3600
@@ -21,7 +21,7 @@ def read(progress: ReadBack, start: int, days: int, interval: float = DAY) -> li
     """Advances `progress`. Returns the time and the part of each reading."""
     readings = []
     for now in range(start, start + days * DAY, HOUR):
-        if is_due(progress, interval, now):
+        if is_verification_due(progress, interval, now):
             readings.append((now, progress.part))
             progress.CopyFrom(progress_after_result(progress, ReadBack.DAMAGE_NONE, interval, now))
     return readings
@@ -32,7 +32,7 @@ def read(progress: ReadBack, start: int, days: int, interval: float = DAY) -> li
     [({}, DAY), ({"backup_read_back": {}}, 0), ({"backup_read_back": {"seconds": 60 * DAY}}, 2 * DAY)],
 )
 def test_the_setting_overrides_the_default(spec: dict[str, object], interval: float) -> None:
-    assert interval_of(Cluster(spec=spec)) == interval
+    assert verification_interval(Cluster(spec=spec)) == interval
 
 
 def test_each_part_is_read_once_a_month() -> None:
@@ -55,7 +55,7 @@ def test_a_corrected_clock_and_a_shorter_period_take_effect_at_once() -> None:
 
 def test_only_an_intact_reading_of_the_same_part_ends_damage() -> None:
     damaged = progress_after_result(ReadBack(part=7), ReadBack.DAMAGE_CORRUPT, DAY, START)
-    assert not is_due(damaged, DAY, START + DAY - 1)
+    assert not is_verification_due(damaged, DAY, START + DAY - 1)
     unreachable = progress_after_failure(damaged, "no route to host", START + DAY)
     assert (unreachable.part, unreachable.damage) == (7, ReadBack.DAMAGE_CORRUPT)
     repaired = progress_after_result(unreachable, ReadBack.DAMAGE_NONE, DAY, START + 2 * DAY)

@@ -5,9 +5,9 @@ from copy import deepcopy
 from swarm.specs.storage.backups import read_back_of
 from swarm.v1.types_pb2 import BackupStatus, ReadBack
 
-from orchestrator.core.volumes.backups.read_back import PARTS, progress_after_result, store_progress
+from orchestrator.core.volumes.backups.read_back import PARTS, progress_after_result, store_verification_progress
 from orchestrator.core.volumes.backups.schedule import protected_backups
-from orchestrator.core.volumes.backups.spared import count_part, record_backup
+from orchestrator.core.volumes.backups.spared import count_verified_part, record_backup
 
 DAY = 24 * 3600
 
@@ -27,8 +27,8 @@ class Repository:
 
     def read(self, day: int, damage=ReadBack.DAMAGE_NONE, before: ReadBack | None = None) -> None:
         after = progress_after_result(self.progress(), damage, DAY, (day + 0.5) * DAY)
-        count_part(after, before or self.progress())
-        store_progress(self.status, after)
+        count_verified_part(after, before or self.progress())
+        store_verification_progress(self.status, after)
 
     def run(self, first: int, last: int) -> Repository:
         for day in range(first, last + 1):

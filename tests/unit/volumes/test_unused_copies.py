@@ -9,7 +9,7 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from agent.volumes.copies import About, write_about
+from agent.volumes.copies import VolumeMetadata, write_metadata
 from agent.volumes.replication.generations import superseded_name
 from agent.volumes.store import SwarmHooks
 from orchestrator.core.store import Create
@@ -33,7 +33,7 @@ def leave_copy(swarm: Swarm, generation: int | None = 2) -> Path:
     content.mkdir(parents=True)
     (content / "rows").write_bytes(bytes(1_000_000))
     if generation is not None:
-        write_about(content.with_name("about"), About(volume="data", volume_id="v", generation=generation))
+        write_metadata(content.with_name("about"), VolumeMetadata(volume="data", volume_id="v", generation=generation))
     return content / "rows"
 
 

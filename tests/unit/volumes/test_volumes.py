@@ -19,7 +19,7 @@ from swarm.v1.control_pb2 import VolumeOnNode
 
 from agent.services.volumes import NodeVolumesService
 from agent.volumes import inventory, store
-from agent.volumes.copies import About, write_about
+from agent.volumes.copies import VolumeMetadata, write_metadata
 from agent.volumes.history import VersionHistory
 from agent.volumes.store import VolumeStore
 from orchestrator.api.listing import MAX_PAGE
@@ -347,7 +347,9 @@ def test_the_list_shows_a_lost_primary_a_leftover_and_the_true_age_of_a_copy(swa
     swarm.make("m1", "data")
     content = swarm.nodes["w1"].copies.complete_directory("data")
     content.mkdir(parents=True)
-    write_about(content.with_name("about"), About(volume="data", volume_id="v", contents_at=timestamp(86400)))
+    write_metadata(
+        content.with_name("about"), VolumeMetadata(volume="data", volume_id="v", contents_at=timestamp(86400))
+    )
     lost = types.Node(id="w2", number=3, spec=types.NodeSpec(name="w2"))
     lost.status.state = types.NODE_STATE_DOWN
     lost.description.used_volumes.add(name="data")

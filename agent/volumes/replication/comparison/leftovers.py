@@ -13,13 +13,13 @@ from pathlib import Path
 
 from swarm.host.threads import in_own_thread
 
-from agent.volumes.replication.comparison.pieces import READ_TIMEOUT, Piece, Walk, read
+from agent.volumes.replication.comparison.pieces import READ_TIMEOUT, Piece, PieceIterator, read_checksums
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(eq=False)
-class Leftover:
+class OldFilesComparison:
     """One comparison of a volume's `old` contents, which a move or failover left behind, with the `successor` that
     replaced them.
 
@@ -40,7 +40,7 @@ class Leftover:
     async def steps(self) -> AsyncGenerator[None]:
         """Compares the files, and yields after each batch of pieces so that the caller can pause. Raises SwarmError and
         OSError."""
-        walk = Walk(self.old, self._position or Piece())
+        walk = PieceIterator(self.old, self._position or Piece())
         while batch := await in_own_thread(walk.next_batch, READ_TIMEOUT):
             differing = await in_own_thread(lambda: self._first_differing_piece(batch), READ_TIMEOUT)
             if differing is not None:
@@ -56,7 +56,7 @@ class Leftover:
         self._position = None
 
     def _first_differing_piece(self, batch: list[Piece]) -> Piece | None:
-        readings = zip(batch, read(self.old, batch), read(self.successor, batch), strict=True)
+        readings = zip(batch, read_checksums(self.old, batch), read_checksums(self.successor, batch), strict=True)
         return next(
             (piece for piece, old, new in readings if old.modified == new.modified and old.checksum != new.checksum),
             None,

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from agent.volumes.blocks import files
 from agent.volumes.blocks.ranges import union
-from agent.volumes.listing import PATH_GONE_ERRNOS, Tree, join, split, version
+from agent.volumes.listing import PATH_GONE_ERRNOS, Tree, file_version, join, split
 
 PIECE_BYTES = 64 << 10  # in a larger piece, a database would have changed some page since the last round
 BATCH = 64  # pieces that are read without a rest
@@ -28,7 +28,7 @@ class Piece(NamedTuple):
     offset: int = 0
 
 
-class Reading(NamedTuple):
+class PieceChecksum(NamedTuple):
     """The checksum of one piece of a file, and the file's state just after the read.
 
     All fields are empty if the path is not a regular file."""
@@ -43,7 +43,7 @@ class Reading(NamedTuple):
         return bool(self.version) and not self.checksum
 
 
-class Walk:
+class PieceIterator:
     """Iterates over the 64 KiB pieces of all files below `root`, from the piece `start` on, sorted by path.
 
     It keeps no file open, and the tree may change meanwhile. It leaves out the remaining pieces of the files in
@@ -84,52 +84,52 @@ class Walk:
 
     def _status(self, path: bytes) -> os.stat_result | None:
         parent, name = split(path)
-        with files.ignoring(*PATH_GONE_ERRNOS):
+        with files.ignoring_errnos(*PATH_GONE_ERRNOS):
             if (directory := self._tree.directory(parent)) is not None:
                 return os.lstat(name, dir_fd=directory)
         return None
 
 
-def read(root: Path, pieces: Iterable[Piece], *, cached: bool = False) -> list[Reading]:
+def read_checksums(root: Path, pieces: Iterable[Piece], *, cached: bool = False) -> list[PieceChecksum]:
     """Reads the pieces, and returns their checksums in the same order.
 
     It bypasses the page cache, so that it evicts nothing of the containers. With `cached`, it reads through the cache,
     as other programs do."""
-    found: list[Reading] = []
+    found: list[PieceChecksum] = []
     with Tree(str(root)) as tree:
         for path, of_file in groupby(pieces, attrgetter("path")):
             found += _read_pieces_of_file(tree, path, [piece.offset for piece in of_file], cached=cached)
     return found
 
 
-def _read_pieces_of_file(tree: Tree, path: bytes, offsets: Sequence[int], *, cached: bool) -> list[Reading]:
+def _read_pieces_of_file(tree: Tree, path: bytes, offsets: Sequence[int], *, cached: bool) -> list[PieceChecksum]:
     parent, name = split(path)
     with ExitStack() as stack:
         handle = None
-        with files.ignoring(*PATH_GONE_ERRNOS):
+        with files.ignoring_errnos(*PATH_GONE_ERRNOS):
             if (directory := tree.directory(parent)) is not None:
                 handle = stack.enter_context(files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory))
         if handle is None or not stat.S_ISREG(os.fstat(handle).st_mode):
-            return [Reading()] * len(offsets)
+            return [PieceChecksum()] * len(offsets)
         found: dict[int, tuple[bytes, int]] = {}
-        with files.ignoring(*_UNREADABLE):
+        with files.ignoring_errnos(*_UNREADABLE):
             found = _checksums(handle, offsets, cached=cached)
         status = os.fstat(handle)
-    return [Reading(*found.get(offset, (b"", 0)), version(status), status.st_mtime_ns) for offset in offsets]
+    return [PieceChecksum(*found.get(offset, (b"", 0)), file_version(status), status.st_mtime_ns) for offset in offsets]
 
 
 def _checksums(handle: int, offsets: Sequence[int], *, cached: bool) -> dict[int, tuple[bytes, int]]:
     """Maps each offset to the checksum and the size of its piece."""
     if not cached:
-        with files.ignoring(errno.EINVAL):  # some file systems have no direct reads
+        with files.ignoring_errnos(errno.EINVAL):  # some file systems have no direct reads
             return _checksums_with_open_flags(os.O_DIRECT, handle, offsets)
     return _checksums_with_open_flags(0, handle, offsets)
 
 
 def _checksums_with_open_flags(flags: int, handle: int, offsets: Sequence[int]) -> dict[int, tuple[bytes, int]]:
     found = {}
-    with files.opened(files.path_of(handle), os.O_RDONLY | flags) as file:
-        for start, data in files.read(file, union((offset, offset + PIECE_BYTES) for offset in offsets)):
+    with files.opened(files.descriptor_path(handle), os.O_RDONLY | flags) as file:
+        for start, data in files.read_ranges(file, union((offset, offset + PIECE_BYTES) for offset in offsets)):
             for inside in range(0, len(data), PIECE_BYTES):
                 found[start + inside] = _checksum(memoryview(data)[inside : inside + PIECE_BYTES])
     return dict.fromkeys(offsets, _checksum(b"")) | found

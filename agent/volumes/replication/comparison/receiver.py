@@ -26,7 +26,7 @@ from swarm.v1.copies_pb2 import ChecksumRequest, ChecksumResponse, ComparisonRec
 
 from agent.host.disk import disk_error
 from agent.volumes.listing import Tree, is_inside, split
-from agent.volumes.replication.comparison.pieces import PIECE_BYTES, READ_TIMEOUT, Piece, read
+from agent.volumes.replication.comparison.pieces import PIECE_BYTES, READ_TIMEOUT, Piece, read_checksums
 from agent.volumes.replication.generations import superseded_name
 from agent.volumes.store import VolumeStore
 
@@ -38,7 +38,7 @@ MAX_SHOWN = 200  # characters of a path in the node's report
 
 
 @dataclass(eq=False)
-class ComparedCopies:
+class ChecksumResponder:
     """Answers a primary node that compares its volume with this node's copy.
 
     The caller has checked that the requests come from the volume's primary node. The methods raise SwarmError."""
@@ -59,7 +59,7 @@ class ComparedCopies:
         async with self._reading:
             tree = self._require_file_trees(request.volume)[0]
             try:
-                found = await in_own_thread(lambda: read(tree, pieces), READ_TIMEOUT)
+                found = await in_own_thread(lambda: read_checksums(tree, pieces), READ_TIMEOUT)
             except (OSError, RuntimeError) as error:  # the latter if the host has no thread left
                 raise InternalError(f"the copy in {tree} cannot be read: {str(error) or 'its disk hangs'}") from error
         return ChecksumResponse(checksums=[each.checksum for each in found])

@@ -23,14 +23,14 @@ from swarm.concurrency.pulse import Pulse
 from swarm.rules.volume_versions import contains, is_left_behind
 from swarm.v1.types_pb2 import HeldVolume, Volume
 
-from agent.volumes.copies import About, copy_target_ids
-from agent.volumes.replication.comparison.leftovers import Leftover
-from agent.volumes.replication.comparison.sender import Comparison
+from agent.volumes.copies import VolumeMetadata, copy_target_ids
+from agent.volumes.replication.comparison.leftovers import OldFilesComparison
+from agent.volumes.replication.comparison.sender import ChecksumComparison
 from agent.volumes.store import VolumeStore
 
 if TYPE_CHECKING:  # most hosts send no copies
     from agent.volumes.replication.capture import Quiesce
-    from agent.volumes.replication.rounds import Round
+    from agent.volumes.replication.rounds import RoundResult
     from agent.volumes.replication.transfer import CopyTarget
 
 log = logging.getLogger(__name__)
@@ -59,7 +59,7 @@ class _Failure:
 
 
 @dataclass(eq=False)
-class Comparisons:
+class ComparisonScheduler:
     """Schedules the checksum comparisons between this node's volumes and their copies on other nodes.
 
     `changed` is called when a comparison has ended, or must wait for the next round of replication."""
@@ -69,7 +69,7 @@ class Comparisons:
     changed: Callable[[], None]
 
     def __post_init__(self) -> None:
-        self._copies: dict[str, dict[str, Comparison]] = {}  # by the ids of the volume and of the copy's node
+        self._copies: dict[str, dict[str, ChecksumComparison]] = {}  # by the ids of the volume and of the copy's node
         self._volumes: Mapping[str, Volume] = {}  # by id
         self._leftovers: dict[str, tuple[object, ComparisonJob]] = {}  # by name, each with the state that it is about
         self._failures: WeakKeyDictionary[ComparisonJob, _Failure] = WeakKeyDictionary()
@@ -110,7 +110,9 @@ class Comparisons:
 
         return quiesced
 
-    async def after_round(self, volume: Volume, targets: Mapping[str, CopyTarget], made: Round, began: float) -> None:
+    async def after_round(
+        self, volume: Volume, targets: Mapping[str, CopyTarget], made: RoundResult, began: float
+    ) -> None:
         """Lets each comparison of the volume recheck its mismatches after the round `made`. New copies get a
         comparison.
 
@@ -124,7 +126,7 @@ class Comparisons:
             comparisons = self._copies.setdefault(volume.id, {})
             known = comparisons.get(node_id)
             if known is None or known.record.session != record.session:
-                known = Comparison(name, primary.generation, self.store.path(name), target, record, self.clock)
+                known = ChecksumComparison(name, primary.generation, self.store.path(name), target, record, self.clock)
             comparisons[node_id], known.target = known, target  # its address may have changed
             async with self._recording_failure(known):
                 await known.after_round(began, is_complete=is_complete)
@@ -149,7 +151,7 @@ class Comparisons:
             if (failure := self._failures.get(comparison)) and not volume.home.HasField("leaving_since"):
                 held.problem = held.problem or failure.problem
 
-    def _comparison_for_move(self, volume: Volume) -> Comparison | None:
+    def _comparison_for_move(self, volume: Volume) -> ChecksumComparison | None:
         comparison = self._copies.get(volume.id, {}).get(volume.home.next_node_id)
         return comparison if comparison is not None and comparison.is_urgent else None
 
@@ -172,11 +174,11 @@ class Comparisons:
         known = {old: each for old, each in self._leftovers.items() if old in states and each[0] == states[old]}
         for old in wanted.keys() - known.keys():
             name, successor, if_same = wanted[old]
-            known[old] = states[old], Leftover(name, store.path(old), successor, partial(if_same, old))
+            known[old] = states[old], OldFilesComparison(name, store.path(old), successor, partial(if_same, old))
             self._wake.beat()
         self._leftovers = known
 
-    def _leftovers_with_verified_copy(self) -> Iterable[tuple[About, object]]:
+    def _leftovers_with_verified_copy(self) -> Iterable[tuple[VolumeMetadata, object]]:
         """Finds the volumes for which this node has both old contents and a newer, verified copy.
 
         Returns the metadata of each, with a value that changes if the old contents must be compared again."""
@@ -192,7 +194,7 @@ class Comparisons:
                     found.append((about, (about.version, result.finished_at)))
         return found
 
-    async def _mark_as_compared(self, compared: About, name: str) -> None:
+    async def _mark_as_compared(self, compared: VolumeMetadata, name: str) -> None:
         await asyncio.to_thread(self.store.history.mark_as_compared, name, compared.version)
         self.store.swarm.changed()
 

@@ -3,7 +3,7 @@
 Files are compared in *pieces* of 64 KiB. A *round* of replication updates the copy, and briefly freezes the containers.
 
 A *scan* reads each piece of the volume while the containers run, and asks the receiver for the same piece of the copy. A piece
-that does not match may only have changed since the last round. So it becomes a *suspect*, and `judge` decides
+that does not match may only have changed since the last round. So it becomes a *suspect*, and `judge_piece` decides
 after the next round:
 
 * If the copy has caught up, the piece is right.
@@ -35,7 +35,13 @@ from swarm.host.threads import in_own_thread
 from swarm.v1.copies_pb2 import ChecksumRequest, ComparisonRecord, FilePiece, UpdateComparisonRequest
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
-from agent.volumes.replication.comparison.pieces import READ_TIMEOUT, Piece, Reading, Walk, read
+from agent.volumes.replication.comparison.pieces import (
+    READ_TIMEOUT,
+    Piece,
+    PieceChecksum,
+    PieceIterator,
+    read_checksums,
+)
 
 if TYPE_CHECKING:
     from swarm.v1.copies_pb2_grpc import NodeCopiesAsyncStub
@@ -60,15 +66,17 @@ class ComparisonVerdict(enum.Enum):
 
 
 @dataclass(frozen=True)
-class Suspect:
+class MismatchedPiece:
     """A piece whose checksum did not match the copy. It is checked again after the next round of replication."""
 
-    reading: Reading
+    reading: PieceChecksum
     read_at: float  # monotonic
     is_busy: bool = False
 
 
-def judge(copy: bytes, before: Reading, after: Reading, frozen: tuple[bytes, bytes] | None = None) -> ComparisonVerdict:
+def judge_piece(
+    copy: bytes, before: PieceChecksum, after: PieceChecksum, frozen: tuple[bytes, bytes] | None = None
+) -> ComparisonVerdict:
     """Decides whether one piece of a copy is right, wrong, or changing too often to tell (busy).
 
     `copy` is the piece's checksum in the copy after a round of replication. `before` and `after` are the volume's piece
@@ -83,7 +91,7 @@ def judge(copy: bytes, before: Reading, after: Reading, frozen: tuple[bytes, byt
 
 
 @dataclass(eq=False)
-class Comparison:
+class ChecksumComparison:
     """Compares the checksums of one copy with those of its volume, every six days, until either node restarts.
 
     The first comparison begins at once, because a crash may have damaged files. If `record` shows an unfinished
@@ -103,7 +111,7 @@ class Comparison:
         self._is_wanted = True  # another comparison should begin, whenever the last one did
         self._position = _position_of(self.record)  # None while there is nothing left to scan
         self._saved_at = self.clock.monotonic()
-        self._suspects: dict[Piece, Suspect] = {}
+        self._suspects: dict[Piece, MismatchedPiece] = {}
         self._wrong: set[bytes] = set()  # the files that were sent again, and whose suspects do not match yet
         self._skipped: set[bytes] = set()  # the files that a move leaves to rsync
         self._awaits_rsync = False  # the next round sends files again
@@ -150,7 +158,7 @@ class Comparison:
                         await self._begin_comparison(stub)
                         walk = None
                     elif self._position is not None:
-                        walk = walk or Walk(self.source, self._position, self._skipped)
+                        walk = walk or PieceIterator(self.source, self._position, self._skipped)
                         await self._scan_batch(stub, await in_own_thread(walk.next_batch, READ_TIMEOUT))
                     elif self.has_work():
                         await self._finish_comparison(stub)
@@ -180,7 +188,7 @@ class Comparison:
             if reading.has_failed:
                 record.result.unreadable = _printable_path(piece.path)
             elif reading.checksum not in (b"", checksum) and piece.path not in self._skipped:
-                self._suspects[piece] = Suspect(reading, self.clock.monotonic())
+                self._suspects[piece] = MismatchedPiece(reading, self.clock.monotonic())
                 if self.is_urgent:
                     self._skipped.add(piece.path)
         if record != self.record or self.clock.monotonic() >= self._saved_at + SAVE_INTERVAL:
@@ -220,7 +228,7 @@ class Comparison:
         def checksums() -> dict[Piece, bytes]:
             found, deadline = {}, self.clock.monotonic() + FROZEN_READ
             for piece in pieces:
-                found[piece] = read(self.source, [piece], cached=True)[0].checksum
+                found[piece] = read_checksums(self.source, [piece], cached=True)[0].checksum
                 if self.clock.monotonic() > deadline:
                     break
             return found
@@ -258,8 +266,8 @@ class Comparison:
             )
 
     async def _recheck_suspects(
-        self, stub: NodeCopiesAsyncStub, suspects: dict[Piece, Suspect]
-    ) -> dict[Piece, Suspect]:
+        self, stub: NodeCopiesAsyncStub, suspects: dict[Piece, MismatchedPiece]
+    ) -> dict[Piece, MismatchedPiece]:
         """Compares the mismatched pieces with the copy again. Returns those that are wrong, or that changed too often
         to tell."""
         copy = dict(zip(suspects, await self._fetch_checksums(stub, list(suspects)), strict=True))
@@ -267,9 +275,11 @@ class Comparison:
         left = {}
         # As rsync reads: if only the page cache still has the right bytes, the copy has them too, and must keep them.
         for piece, reading in zip(unmatched, await self._read_pieces(unmatched, cached=True), strict=True):
-            verdict = judge(copy[piece], suspects[piece].reading, reading, self._frozen.get(piece))
+            verdict = judge_piece(copy[piece], suspects[piece].reading, reading, self._frozen.get(piece))
             if verdict is not ComparisonVerdict.RIGHT:
-                left[piece] = Suspect(reading, self.clock.monotonic(), is_busy=verdict is ComparisonVerdict.BUSY)
+                left[piece] = MismatchedPiece(
+                    reading, self.clock.monotonic(), is_busy=verdict is ComparisonVerdict.BUSY
+                )
         return left
 
     def _record_with_differences(self, new: Sequence[bytes], differing: int) -> ComparisonRecord:
@@ -297,8 +307,8 @@ class Comparison:
         except grpc.aio.AioRpcError as error:
             raise from_rpc(error, self.target.name) from error
 
-    async def _read_pieces(self, pieces: Sequence[Piece], *, cached: bool = False) -> list[Reading]:
-        return await in_own_thread(lambda: read(self.source, pieces, cached=cached), READ_TIMEOUT)
+    async def _read_pieces(self, pieces: Sequence[Piece], *, cached: bool = False) -> list[PieceChecksum]:
+        return await in_own_thread(lambda: read_checksums(self.source, pieces, cached=cached), READ_TIMEOUT)
 
     async def _fetch_checksums(self, stub: NodeCopiesAsyncStub, pieces: Sequence[Piece]) -> Sequence[bytes]:
         """Fetches the checksums of these pieces from the node that has the copy."""

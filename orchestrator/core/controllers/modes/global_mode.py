@@ -28,7 +28,7 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.controllers.disruption import Disruptions
+from orchestrator.core.controllers.disruption import DisruptionBudget
 from orchestrator.core.controllers.modes.mode import Mode, SlotArrangement
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop_task
 from orchestrator.core.queries.quorums import forms_quorum
@@ -91,7 +91,7 @@ def _count_ready_nodes(snapshot: Snapshot, node_ids: Iterable[str]) -> int:
 
 def _stop_slots(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
     """Stops the tasks of these slots. A drain waits while the tasks of other nodes do not serve."""
-    disruptions = Disruptions(view, view.keys, view.idle)
+    disruptions = DisruptionBudget(view, view.keys, view.idle)
     has_quorum = forms_quorum(view.snapshot, view.service)
     return [
         stop_task(task)

@@ -19,9 +19,9 @@ from orchestrator.core.controllers.outages import is_job_task_lost_for_good
 from orchestrator.core.controllers.reaper import history_limit
 from orchestrator.core.controllers.runs import (
     advance_runs,
+    has_cron_schedule,
+    is_last_run_skipped,
     is_run_requested,
-    is_scheduled,
-    is_skipped,
     last_run,
     open_runs,
 )
@@ -60,7 +60,7 @@ class JobMode(Mode):
 
     def awaited_slots(self, state: ServiceState, slots: Sequence[Slot]) -> Sequence[Slot] | None:
         last = last_run(state.service)
-        if is_scheduled(state.service) and not is_run_requested(state):
+        if has_cron_schedule(state.service) and not is_run_requested(state):
             is_manual = last is not None and not last.HasField("planned_at")
             if last is None or not is_manual or last.revision_id != state.service.revision_id:
                 return None
@@ -152,7 +152,7 @@ class ReplicatedJob(JobMode):
     name = "replicated-job"
 
     def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
-        return 0 if is_skipped(snapshot, service) else service.spec.mode.replicated_job.total_completions
+        return 0 if is_last_run_skipped(snapshot, service) else service.spec.mode.replicated_job.total_completions
 
     def wanted_slots(self, snapshot: Snapshot, service: Service, used: Collection[JobSlotId]) -> list[JobSlotId]:
         return list(range(1, self.desired_task_count(snapshot, service) + 1))
@@ -168,7 +168,7 @@ class GlobalJob(JobMode):
     follows_nodes = True
 
     def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
-        if is_skipped(snapshot, service):
+        if is_last_run_skipped(snapshot, service):
             return 0
         slots = slots_of_last_run(snapshot, service)
         done = {place for place, tasks in slots.items() if any(map(self.has_reached_goal, tasks))}

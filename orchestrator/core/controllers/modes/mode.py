@@ -57,7 +57,7 @@ class Mode(ABC):
         """How many slots have a task that completed and will not be restarted. For a job, only in its last run."""
         if service.spec.task.restart.condition not in (RESTART_CONDITION_NONE, RESTART_CONDITION_ON_FAILURE):
             return 0
-        if not snapshot.tasks.any_completed(service.id):
+        if not snapshot.tasks.has_completed_task(service.id):
             return 0
         newest = (tasks[-1] for _, tasks in snapshot.tasks.slots(service.id))
         return sum(is_wanted(task) and task.status.state == TASK_STATE_COMPLETE for task in newest)

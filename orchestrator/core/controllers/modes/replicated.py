@@ -18,13 +18,13 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.controllers.modes.mode import Mode, SlotArrangement
 from orchestrator.core.controllers.service_view import ServiceView, Slot, stop_task
-from orchestrator.core.queries.pods import main_of
-from orchestrator.core.scheduler.spread import Spread
+from orchestrator.core.queries.pods import main_service_of
+from orchestrator.core.scheduler.spread import TaskSpread
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_healthy
-from orchestrator.core.volumes.anonymous import may_leave_data
-from orchestrator.core.volumes.directories import directories_of_service
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes.anonymous import may_leave_anonymous_data
+from orchestrator.core.volumes.directories import directories_pinning_service
+from orchestrator.core.volumes.slots import local_volume_names
 
 
 class Replicated(Mode):
@@ -32,7 +32,7 @@ class Replicated(Mode):
     may_move = True
 
     def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
-        return current_replicas(main_of(snapshot, service.id) or service)
+        return current_replicas(main_service_of(snapshot, service.id) or service)
 
     def arrange_slots_while_waiting(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
         """Keeps the slots while the service waits for a dependency.
@@ -67,8 +67,8 @@ def _scale_down(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], s
 def _slots_have_data(view: ServiceView) -> bool:
     return (
         view.has_anonymous_data
-        or any(local_volumes(view.snapshot, view.spec_with_sidecars, with_fresh=False))
-        or bool(directories_of_service(view.snapshot, view.service))
+        or any(local_volume_names(view.snapshot, view.spec_with_sidecars, with_fresh=False))
+        or bool(directories_pinning_service(view.snapshot, view.service))
     )
 
 
@@ -92,7 +92,9 @@ def _reuses_slot_numbers(view: ServiceView) -> bool:
 
 
 def _may_leave_data(view: ServiceView, slot: Slot) -> bool:
-    return any(task.status.changed_directories or may_leave_data(view.snapshot, task) for task in slot.leaving)
+    return any(
+        task.status.changed_directories or may_leave_anonymous_data(view.snapshot, task) for task in slot.leaving
+    )
 
 
 def _next_slot_of_ordered_service(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[int]:
@@ -105,7 +107,7 @@ def scale_down_order(view: ServiceView, claimed: Sequence[Slot]) -> list[Slot]:
     """The slots in the order in which scaling down stops them."""
 
     def most_crowded_first(slots: Sequence[Slot]) -> list[Slot]:
-        spread = Spread(
+        spread = TaskSpread(
             view.snapshot, view.spec_with_sidecars.placement.spread, (slot.current[0].node_id for slot in slots)
         )
         return [slots[index] for index in spread.most_crowded_first()]

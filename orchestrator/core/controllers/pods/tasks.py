@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop_task
-from orchestrator.core.queries.pods import listed_sidecars, sidecar_task
+from orchestrator.core.queries.pods import sidecar_revisions_of, sidecar_task
 from orchestrator.core.queries.restarts import exited_by_itself, failures_in_a_row, restart_at
 from orchestrator.core.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, earliest
 from orchestrator.core.store.states import is_ended, is_healthy, is_live, is_wanted
@@ -48,7 +48,7 @@ def reconcile_sidecar(view: ServiceView, main: Service) -> Decision:
             decisions.append(Decision((stop_task(task),)))
     changes = [change for decision in decisions for change in decision.changes]
     for partner in alone.values():
-        listed = listed_sidecars(view.snapshot, partner).get(view.service.id)
+        listed = sidecar_revisions_of(view.snapshot, partner).get(view.service.id)
         if listed is not None or not (view.service.waiting or partner.node_id in unreported):
             changes.append(_create_sidecar_task(view, partner, (listed or view.revision).id))
     return Decision(tuple(changes), earliest([decision.wake_at for decision in decisions]))
@@ -69,7 +69,7 @@ def _adopt_sidecar_task(task: Task, partner: Task) -> Decision:
 
 def _reconcile_sidecar_task(view: ServiceView, task: Task, partner: Task) -> Decision:
     revision_id = task.revision_id
-    if (listed := listed_sidecars(view.snapshot, partner).get(task.service_id)) is not None:
+    if (listed := sidecar_revisions_of(view.snapshot, partner).get(task.service_id)) is not None:
         revision_id = listed.id
     elif view.is_outdated(task) and not is_healthy(task) and not view.service.waiting:
         revision_id = view.revision.id  # its pod does without it, so no update of the pod replaces it
@@ -119,7 +119,7 @@ def update_sidecar_lists(state: ServiceState, slots: list[Slot]) -> Iterator[Cha
 
 
 def _required_sidecar_revisions(state: ServiceState, partner: Task) -> Iterator[str]:
-    listed = listed_sidecars(state.snapshot, partner)
+    listed = sidecar_revisions_of(state.snapshot, partner)
     for sidecar in state.sidecars:
         task = sidecar_task(state.snapshot, sidecar.id, partner)
         if task is not None and is_ended(task) and _restart_at(state.snapshot, task) is None:
@@ -132,5 +132,5 @@ def _required_sidecar_revisions(state: ServiceState, partner: Task) -> Iterator[
 
 def has_prepared_sidecars(snapshot: Snapshot, partner: Task) -> bool:
     """Whether the node has the images of all sidecars of a new task, so that the old pod may stop."""
-    tasks = (sidecar_task(snapshot, service_id, partner) for service_id in listed_sidecars(snapshot, partner))
+    tasks = (sidecar_task(snapshot, service_id, partner) for service_id in sidecar_revisions_of(snapshot, partner))
     return all(task is not None and is_live(task) and task.status.state >= TASK_STATE_READY for task in tasks)

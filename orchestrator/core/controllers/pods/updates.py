@@ -12,9 +12,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot
-from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, mark_completed, set_status
+from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, mark_update_completed, set_update_status
 from orchestrator.core.services.failure_actions import apply_failure_action, with_update_paused
-from orchestrator.core.services.verdicts import failed_task
+from orchestrator.core.services.verdicts import task_failing_update
 from orchestrator.core.store import Change, Update, copy_of
 
 
@@ -35,12 +35,12 @@ def update_sidecar_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[
         own, pod, changed = sidecar.update_status.state, main.update_status.state, copy_of(sidecar)
         if own in IN_PROGRESS:
             if sidecar.id not in old and pod not in IN_PROGRESS:
-                mark_completed(changed, state.now)
+                mark_update_completed(changed, state.now)
         elif own == types.UPDATE_STATE_ROLLBACK_PAUSED and pod in IN_PROGRESS:
             cause = sidecar.update_status.cause
-            set_status(changed, types.UPDATE_STATE_ROLLBACK_STARTED, state.now, cause=cause)
+            set_update_status(changed, types.UPDATE_STATE_ROLLBACK_STARTED, state.now, cause=cause)
         elif sidecar.id in old or (own == types.UPDATE_STATE_PAUSED and pod == types.UPDATE_STATE_UPDATING):
-            set_status(changed, types.UPDATE_STATE_UPDATING, state.now)
+            set_update_status(changed, types.UPDATE_STATE_UPDATING, state.now)
         if changed != sidecar:
             yield Update(changed)
 
@@ -55,11 +55,11 @@ def failed_task_in_pod(state: ServiceState, service: Service, slot: Slot) -> Tas
 
     `service` is the main service, with the current status of its update."""
     if not state.sidecars:
-        return failed_task(service, slot.tasks, state.now)
+        return task_failing_update(service, slot.tasks, state.now)
     tasks = [task for task in slot.tasks if not state.outdated_sidecar_ids(task)]
     began = seconds_of(service.update_status.started_at)
     new = {task.id for task in tasks if not state.is_outdated(task) and seconds_of(task.meta.created_at) >= began}
-    failed = failed_task(service, tasks, state.now)
+    failed = task_failing_update(service, tasks, state.now)
     if not new:
         return failed
     for sidecar in state.sidecars:
@@ -67,7 +67,7 @@ def failed_task_in_pod(state: ServiceState, service: Service, slot: Slot) -> Tas
         judged.revision_id = sidecar.revision_id
         judged.spec.task.CopyFrom(sidecar.spec.task)
         own = [task for task in state.snapshot.tasks.in_slot(sidecar.id, slot.key) if task.partner_id in new]
-        failed = failed or failed_task(judged, own, state.now)
+        failed = failed or task_failing_update(judged, own, state.now)
     return failed
 
 
@@ -84,7 +84,7 @@ def apply_failure_action_to_pod(state: ServiceView, main: Service, reason: str, 
         changed.append(apply_failure_action(snapshot, main, reason, now, ids=ids, has_old_spec=has_old_spec))
     else:
         changed.append(copy_of(main))  # it keeps its spec, and a new update replaces the pods with the failed sidecars
-        set_status(changed[-1], types.UPDATE_STATE_UPDATING, now)
+        set_update_status(changed[-1], types.UPDATE_STATE_UPDATING, now)
     if (stuck := next(filter(is_paused, changed), None)) is None:
         return changed
     pairs = zip((*sidecars, main), changed, strict=True)

@@ -28,7 +28,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.volumes.ranking import best_target_node
-from orchestrator.core.queries.node_filters import full_demand
+from orchestrator.core.queries.node_filters import all_node_requirements
 from orchestrator.core.queries.pods import pod_revision_of
 from orchestrator.core.scheduler.empty_volumes import has_room
 from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
@@ -36,23 +36,23 @@ from orchestrator.core.store.faults import Faults
 from orchestrator.core.store.states import holds_node_resources, is_live, is_wanted
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import has_unknown_backups
-from orchestrator.core.volumes.copies import demand_on
+from orchestrator.core.volumes.copies import demand_on_copy_node
 from orchestrator.core.volumes.departures import (
     MEANT_TO_STAY,
-    drained_groups,
-    is_dispensable,
+    groups_with_stay_causes,
+    may_drain_skip,
     moving_volume,
     volume_names_on,
 )
-from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.groups import Group, groups_of
-from orchestrator.core.volumes.homes import create_or_update, report_of
-from orchestrator.core.volumes.locations import locate
+from orchestrator.core.volumes.directories import directories_pinning_task
+from orchestrator.core.volumes.groups import MoveGroup, move_groups_of
+from orchestrator.core.volumes.locations import locate_slot_data
 from orchestrator.core.volumes.moves import begin_group_move
-from orchestrator.core.volumes.room import Rooms, needs_of
-from orchestrator.core.volumes.slots import has_no_files, is_unused
-from orchestrator.core.volumes.targets import Targets
-from orchestrator.core.volumes.users import Owner, Users
+from orchestrator.core.volumes.primary_nodes import create_or_update, volume_report_of
+from orchestrator.core.volumes.room import FreeResources, requirements_of_slots
+from orchestrator.core.volumes.slots import has_no_files, is_new_and_empty
+from orchestrator.core.volumes.targets import MoveTargets
+from orchestrator.core.volumes.users import Owner, VolumeSlotIndex
 
 MAX_IDLE_MOVES = 8  # groups that leave one node at a time, if no task needs them
 STEP = "the controller of drains"
@@ -98,15 +98,15 @@ def may_need_volume_move(snapshot: Snapshot, task: Task) -> bool:
         return False
     spec, inherited = (
         pod.spec.task,
-        [each.node_id for each in anonymous.inherited_by_task(snapshot, task) if each.binds],
+        [each.node_id for each in anonymous.anonymous_volumes_inherited_by(snapshot, task) if each.binds],
     )
     count = len(volume_mounts(spec)) + len(inherited)
-    if count != 1 or any(directories_of(snapshot, task)):
+    if count != 1 or any(directories_pinning_task(snapshot, task)):
         return count > 0
-    constraints = full_demand(snapshot, task.service_id, spec).constraints
+    constraints = all_node_requirements(snapshot, task.service_id, spec).constraints
     if not constraints and not snapshot.nodes.drained():
         return False
-    location = locate(snapshot, task, spec)
+    location = locate_slot_data(snapshot, task, spec)
     node = snapshot.nodes.get(location.node_id) if location else None
     return node is not None and (
         node.spec.availability == AVAILABILITY_DRAIN or not all(each.allows(node) for each in constraints)
@@ -114,7 +114,7 @@ def may_need_volume_move(snapshot: Snapshot, task: Task) -> bool:
 
 
 @dataclass
-class Evictions:
+class VolumeEvictions:
     """Begins the automatic moves of volumes for one round.
 
     `decide` collects them in `changes`, and applies each to `snapshot`."""
@@ -127,8 +127,8 @@ class Evictions:
     is_blocked: bool = False  # a volume should move, but cannot
 
     def __post_init__(self) -> None:
-        self._users = Users(self.snapshot)  # no move that begins changes where a slot has its data
-        self._rooms = Rooms(self.snapshot, self._users)
+        self._users = VolumeSlotIndex(self.snapshot)  # no move that begins changes where a slot has its data
+        self._rooms = FreeResources(self.snapshot, self._users)
 
     def decide(self, faults: Faults) -> None:
         for node in sorted(self.snapshot.nodes.drained(), key=lambda each: each.id):
@@ -149,17 +149,17 @@ class Evictions:
         node = snapshot.nodes.get(min(places, default="")) if len(places) == 1 else None
         if node is None or node.status.state != NODE_STATE_READY:
             return
-        demand = demand_on(snapshot, snapshot.services[task.service_id])
+        demand = demand_on_copy_node(snapshot, snapshot.services[task.service_id])
         if has_room(snapshot, node, demand, task):
             return
-        for group in groups_of(snapshot, self._users, node, places[node.id]):
+        for group in move_groups_of(snapshot, self._users, node, places[node.id]):
             volumes = [snapshot.volumes.on_node(name, node.id) or Volume() for name in group.names]
             is_resting = all(each.home.node_id and not each.home.next_node_id for each in volumes)
             is_empty = all(
-                is_unused(snapshot, each) or has_no_files(snapshot, node, each.spec.name) for each in volumes
+                is_new_and_empty(snapshot, each) or has_no_files(snapshot, node, each.spec.name) for each in volumes
             )
             if is_resting and is_empty and _may_move_for_slot(group, owner):
-                roomy = filter(Targets(snapshot, self._users, group, self._rooms).is_valid_target, snapshot.nodes)
+                roomy = filter(MoveTargets(snapshot, self._users, group, self._rooms).is_valid_target, snapshot.nodes)
                 self._try_begin_move(group, min(roomy, key=lambda each: each.id, default=None))
 
     def _drain_node(self, node: Node) -> None:
@@ -171,7 +171,7 @@ class Evictions:
         gone = {name for name in left if _has_other_primary_node(self.snapshot, name, node)}
         names = [name for name in volume_names_on(self.snapshot, self._users, node) if name not in gone]
         unused = {name: moving_volume(self.snapshot, name, node) for name in names if not self._users.mounts(name)}
-        room = self.max_idle_moves - sum(not report_of(node, each).problem for each in unused.values() if each)
+        room = self.max_idle_moves - sum(not volume_report_of(node, each).problem for each in unused.values() if each)
         room = self._drain_volumes(node, [name for name in names if name not in unused], room)
         queue = sorted((name for name, moving in unused.items() if not moving), key=lambda name: (name in left, name))
         while queue and room > 0:
@@ -184,10 +184,10 @@ class Evictions:
         `room` is how many groups of volumes that no task needs may still begin to move. Returns what is left of that
         number."""
         waiting = []
-        for group, causes in drained_groups(self.snapshot, self._users, node, names):
+        for group, causes in groups_with_stay_causes(self.snapshot, self._users, node, names):
             moves = [moving_volume(self.snapshot, name, node) for name in group.names]
             if all(moves):
-                room -= group.is_idle and not any(report_of(node, each).problem for each in moves if each)
+                room -= group.is_idle and not any(volume_report_of(node, each).problem for each in moves if each)
             elif any(causes):
                 self.is_blocked |= not MEANT_TO_STAY.issuperset(causes)
             else:
@@ -203,11 +203,14 @@ class Evictions:
     def _move_volumes_to_allowed_node(self, owner: Owner) -> None:
         """Brings the volumes of a waiting slot to one node that its constraints allow."""
         service, places = self.snapshot.services.get(owner[0]), self._volume_names_by_node(owner)
-        bound = {each.data.node_id for each in directories_of(self.snapshot, Task(service_id=owner[0], slot=owner[1]))}
+        bound = {
+            each.data.node_id
+            for each in directories_pinning_task(self.snapshot, Task(service_id=owner[0], slot=owner[1]))
+        }
         nodes = _nodes_if_all_ready(self.snapshot, {*places, *bound})
         if service is None or not nodes:
             return
-        constraints = demand_on(self.snapshot, service).constraints
+        constraints = demand_on_copy_node(self.snapshot, service).constraints
         allowed = {node.id for node in nodes if all(each.allows(node) for each in constraints)}
         if len(nodes) == len(allowed) == 1:
             return
@@ -220,15 +223,15 @@ class Evictions:
         staying += (group.node for group in groups if not _may_move_for_slot(group, owner))
         self._gather_volumes_on_one_node(groups, staying, allowed)
 
-    def _volume_groups_that_must_move(self, node: Node, names: Sequence[str]) -> list[Group]:
-        groups = groups_of(self.snapshot, self._users, node, names)
-        return [group for group in groups if not is_dispensable(self.snapshot, group)]
+    def _volume_groups_that_must_move(self, node: Node, names: Sequence[str]) -> list[MoveGroup]:
+        groups = move_groups_of(self.snapshot, self._users, node, names)
+        return [group for group in groups if not may_drain_skip(self.snapshot, group)]
 
-    def _is_group_moving(self, group: Group) -> bool:
+    def _is_group_moving(self, group: MoveGroup) -> bool:
         return any(moving_volume(self.snapshot, name, group.node) for name in group.names)
 
     def _gather_volumes_on_one_node(
-        self, groups: Sequence[Group], staying: Sequence[Node], allowed: Collection[str]
+        self, groups: Sequence[MoveGroup], staying: Sequence[Node], allowed: Collection[str]
     ) -> None:
         """Moves the groups of volumes to one node. It prefers an `allowed` node that already has one of them.
 
@@ -240,9 +243,9 @@ class Evictions:
         for group in groups:
             if group.node is not anchor:
                 anchor = anchor or best_target_node(self.snapshot, self._users, group, self._rooms)
-                suits = anchor is not None and Targets(self.snapshot, self._users, group, self._rooms).is_valid_target(
-                    anchor
-                )
+                suits = anchor is not None and MoveTargets(
+                    self.snapshot, self._users, group, self._rooms
+                ).is_valid_target(anchor)
                 self._try_begin_move(group, anchor if suits else None)
 
     def _volume_names_by_node(self, owner: Owner) -> Mapping[str, Sequence[str]]:
@@ -253,7 +256,7 @@ class Evictions:
                 places.setdefault(node_id, []).append(name)
         return places
 
-    def _try_begin_move(self, group: Group, target: Node | None) -> bool:
+    def _try_begin_move(self, group: MoveGroup, target: Node | None) -> bool:
         """Begins to move the group to the target if it can, and returns whether it moves now."""
         snapshot = self.snapshot
         declared = filter(None, map(snapshot.volumes.by_name, group.names))
@@ -265,7 +268,7 @@ class Evictions:
             moving = moving_volume(snapshot, volume.spec.name, group.node)
             if moving is None or moving.home.next_node_id != target.id:
                 changes.append(create_or_update(snapshot, volume))
-        self._rooms.reserve(target, needs_of(snapshot, group.users))
+        self._rooms.reserve(target, requirements_of_slots(snapshot, group.users))
         self.snapshot = snapshot.with_changes(changes)
         self.changes += changes
         return True
@@ -288,7 +291,7 @@ def _nodes_if_all_ready(snapshot: Snapshot, node_ids: Collection[str]) -> list[N
     return ready if len(ready) == len(node_ids) else []
 
 
-def _may_move_for_slot(group: Group, owner: Owner) -> bool:
+def _may_move_for_slot(group: MoveGroup, owner: Owner) -> bool:
     """Whether the group of volumes may move, and no slot other than `owner` uses it."""
     others = (user for user in group.users if user.owner != owner and user.is_kept and user.node_id)
     return not any(each.cause for each in group.members) and not any(others)

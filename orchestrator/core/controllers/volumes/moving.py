@@ -29,18 +29,18 @@ from orchestrator.core.controllers.volumes.stopping import max_seconds_to_stop, 
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.store import Change, Snapshot
-from orchestrator.core.volumes.copies import can_receive, demands_on, sibling_volumes
-from orchestrator.core.volumes.groups import groups_of, has_other_files
-from orchestrator.core.volumes.homes import (
+from orchestrator.core.volumes.copies import can_receive_volume, demands_of_volume_users, sibling_volumes
+from orchestrator.core.volumes.groups import has_unrelated_files, move_groups_of
+from orchestrator.core.volumes.moves import cancel_group_moves, cancel_move
+from orchestrator.core.volumes.primary_nodes import (
     max_recent_copy_age,
-    report_of,
+    services_using_volume,
     set_primary,
-    users_of,
+    volume_report_of,
 )
-from orchestrator.core.volumes.moves import give_up_move, give_up_moves
-from orchestrator.core.volumes.room import Rooms, needs_of, stops_tasks
-from orchestrator.core.volumes.slots import is_unused
-from orchestrator.core.volumes.users import Users
+from orchestrator.core.volumes.room import FreeResources, is_move_stopping_tasks, requirements_of_slots
+from orchestrator.core.volumes.slots import is_new_and_empty
+from orchestrator.core.volumes.users import VolumeSlotIndex
 from orchestrator.core.volumes.writers import volume_names
 
 # Seconds for a stopped volume to reach its new primary. Then the tasks restart on the old one.
@@ -69,22 +69,22 @@ def cancel_moves_to_full_nodes(snapshot: Snapshot) -> list[Change]:
     due: dict[tuple[str, str], list[str]] = {}
     for volume in snapshot.volumes:
         home = volume.home
-        node = snapshot.nodes.get(home.node_id) if home.next_node_id and not stops_tasks(home) else None
+        node = snapshot.nodes.get(home.node_id) if home.next_node_id and not is_move_stopping_tasks(home) else None
         if (
             node is not None
             and not _is_unfit_or_shutting_down(node)
-            and report_of(node, volume).compared_with == home.next_node_id
+            and volume_report_of(node, volume).compared_with == home.next_node_id
         ):
             due.setdefault((node.id, home.next_node_id), []).append(volume.spec.name)
-    users, changes = Users(snapshot), list[Change]()
-    rooms = Rooms(snapshot, users, only_stopped=True)
+    users, changes = VolumeSlotIndex(snapshot), list[Change]()
+    rooms = FreeResources(snapshot, users, only_stopped=True)
     for (source_id, target_id), names in sorted(due.items()):
         if (target := snapshot.nodes.get(target_id)) is None:
             continue
-        for group in groups_of(snapshot, users, snapshot.nodes[source_id], sorted(names)):
-            needs = needs_of(snapshot, group.users)
+        for group in move_groups_of(snapshot, users, snapshot.nodes[source_id], sorted(names)):
+            needs = requirements_of_slots(snapshot, group.users)
             if rooms.why_full(target, needs):
-                changes += give_up_moves(snapshot, group)
+                changes += cancel_group_moves(snapshot, group)
             else:
                 rooms.reserve(target, needs)
     return changes
@@ -98,13 +98,13 @@ def continue_volume_move(snapshot: Snapshot, volume: Volume, node: Node, now: fl
     primary = volume.home
     target = snapshot.nodes.get(primary.next_node_id)
     if target is None or _must_cancel_move(snapshot, volume, node, target):
-        give_up_move(primary)  # also if the old primary came back before a copy took over
+        cancel_move(primary)  # also if the old primary came back before a copy took over
         return None
     primary.for_drain = node.spec.availability == AVAILABILITY_DRAIN
     _copy_reported_labels(volume, node)
     is_empty = primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds() and not primary.filled
     is_apart = is_empty and any(other.home.node_id != node.id for other in sibling_volumes(snapshot, volume))
-    if is_apart or is_unused(snapshot, volume):
+    if is_apart or is_new_and_empty(snapshot, volume):
         # No task has started with it, so there is nothing to send.
         set_primary(snapshot, volume, target.id, now, Timestamp())
         return None
@@ -130,19 +130,19 @@ def _must_cancel_move(snapshot: Snapshot, volume: Volume, node: Node, target: No
     """Whether a move must be cancelled: its drain has ended, the volume has a conflict, or the target is unsuitable."""
     if volume.home.conflict or (volume.home.for_drain and node.spec.availability != AVAILABILITY_DRAIN):
         return True
-    is_suitable = can_receive(target) and _meets_constraints_of_services(snapshot, volume, target)
-    return not is_suitable or has_other_files(snapshot, volume.spec.name, target, node)
+    is_suitable = can_receive_volume(target) and _meets_constraints_of_services(snapshot, volume, target)
+    return not is_suitable or has_unrelated_files(snapshot, volume.spec.name, target, node)
 
 
 def _meets_constraints_of_services(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
-    return all(each.allows(node) for demand in demands_on(snapshot, volume) for each in demand.constraints)
+    return all(each.allows(node) for demand in demands_of_volume_users(snapshot, volume) for each in demand.constraints)
 
 
 def _copy_reported_labels(volume: Volume, node: Node) -> None:
     """Copies the labels that the node reports for a volume into the managers' record of it, if that has none.
 
     Only its node knows the labels of an unused volume, and they must not get lost in a move."""
-    if not volume.spec.labels and (labels := report_of(node, volume).labels):
+    if not volume.spec.labels and (labels := volume_report_of(node, volume).labels):
         labelled = VolumeSpec(labels=labels)
         labelled.MergeFrom(volume.spec)
         with suppress(InvalidArgument):
@@ -166,7 +166,7 @@ def _must_keep_serving(snapshot: Snapshot, node: Node, volumes: Sequence[Volume]
 
 def _tasks_using_volume(snapshot: Snapshot, volume: Volume, node_id: str) -> Iterator[Task]:
     """The tasks of the node whose slots use the volume."""
-    users = {service.id: service.spec for service in users_of(snapshot, volume)}
+    users = {service.id: service.spec for service in services_using_volume(snapshot, volume)}
     for task in snapshot.tasks.on_node(node_id):
         spec, name = users.get(task.service_id), volume.spec.name
         if spec and (name in volume_names(spec.task, spec.name, task.slot) or belongs_to(task, name)):
@@ -206,30 +206,32 @@ def _finish_move(
     """Finishes a move whose tasks were marked for shutdown, once the target has a complete copy.
 
     Cancels the move if its timeout expires first. Returns when to decide again."""
-    primary, held, problem = volume.home, report_of(target, volume), report_of(node, volume).problem
+    primary, held, problem = volume.home, volume_report_of(target, volume), volume_report_of(node, volume).problem
     if held.HasField("settled") and held.settled == primary.leaving_since:
         set_primary(snapshot, volume, target.id, now)
         return None
-    stopping = (seconds_of(each.spec.task.container.stop_grace_period) for each in users_of(snapshot, volume))
+    stopping = (
+        seconds_of(each.spec.task.container.stop_grace_period) for each in services_using_volume(snapshot, volume)
+    )
     timeout = FAILING_SYNC_TIMEOUT if problem else FINAL_SYNC_TIMEOUT
     timeout += 2 * max(stopping, default=0.0)  # once for the connections of a task, and once for its process
     if waited >= timeout:
-        give_up_move(primary)
+        cancel_move(primary)
         return None
     return now + (HOLD_CHECK_INTERVAL if primary.keeps_lease else timeout - waited)
 
 
 def _has_recent_copy(node: Node, target: Node, volume: Volume, now: float) -> bool:
     """Whether the target has a recent copy, so that little is left to send."""
-    held, recent = report_of(target, volume), max_recent_copy_age(volume)
+    held, recent = volume_report_of(target, volume), max_recent_copy_age(volume)
     is_recent = held.generation == volume.home.generation and seconds_of(held.contents_at) > now - recent
-    own = report_of(node, volume)
+    own = volume_report_of(node, volume)
     return (is_recent or own.sent_ahead_to == target.id) and not own.problem
 
 
 def _awaits_checksum_comparison(node: Node, target: Node, volume: Volume) -> bool:
     """Whether the tasks must keep running, because `node` has yet to verify the checksums of the target's copy."""
-    return not _is_unfit_or_shutting_down(node) and report_of(node, volume).compared_with != target.id
+    return not _is_unfit_or_shutting_down(node) and volume_report_of(node, volume).compared_with != target.id
 
 
 def _is_unfit_or_shutting_down(node: Node) -> bool:

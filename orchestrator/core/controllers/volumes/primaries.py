@@ -1,7 +1,7 @@
 """Decides in each round which node is the primary node of each volume (`Volume.home`).
 
 The *primary* node is the one whose files of the volume are in use. The first primary is the node that has the current
-files, or else the node of the first task (`volumes.first_home`).
+files, or else the node of the first task (`volumes.first_primary_node`).
 Later the primary changes in one of these ways:
 
 * **A move** (`moving`). A user begins it, or a drain or a constraint does (`evictions`).
@@ -25,7 +25,7 @@ from swarm.v1.types_pb2 import TASK_STATE_PENDING, Node, Volume, VolumeCopy
 
 from orchestrator.core.controllers.leases import StateStopwatch
 from orchestrator.core.controllers.losses import replacements_paused_until
-from orchestrator.core.controllers.volumes.evictions import MAX_IDLE_MOVES, Evictions, may_need_volume_move
+from orchestrator.core.controllers.volumes.evictions import MAX_IDLE_MOVES, VolumeEvictions, may_need_volume_move
 from orchestrator.core.controllers.volumes.moving import (
     FINAL_SYNC_TIMEOUT,
     cancel_moves_to_full_nodes,
@@ -37,22 +37,22 @@ from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.store import Change, Decision, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.volumes.contents import (
-    awaited_node,
     conflict_on,
     has_unknown_backups,
+    node_yet_to_report_volumes,
     nodes_never_given_volume,
 )
-from orchestrator.core.volumes.copies import Demands, choose_copies
-from orchestrator.core.volumes.failover import LossClock, replace_lost_primary, replace_unfit_primary
-from orchestrator.core.volumes.first_home import first_primary
-from orchestrator.core.volumes.given_volumes import record_volumes_of_former_holders
-from orchestrator.core.volumes.homes import (
-    is_lost,
-    set_primary,
-)
+from orchestrator.core.volumes.copies import RequirementsCache, choose_copy_nodes
+from orchestrator.core.volumes.failover import FailoverClock, replace_lost_primary, replace_unfit_primary
+from orchestrator.core.volumes.first_primary_node import find_first_primary
+from orchestrator.core.volumes.given_volumes import record_volumes_of_withdrawn_copies
 from orchestrator.core.volumes.moved_caches import release_lost_cache
 from orchestrator.core.volumes.moves import finish_namesake_move
 from orchestrator.core.volumes.patterns import apply_patterns
+from orchestrator.core.volumes.primary_nodes import (
+    is_primary_lost,
+    set_primary,
+)
 from orchestrator.core.volumes.sets import copy_set_ids_by_volume
 
 VOLUMES_STEP = "the controller of volumes"
@@ -76,7 +76,7 @@ class VolumePrimaries:
         """Decides the primary node and the copies of each volume, and begins automatic moves.
 
         `now` is the wall-clock time, `steady` the monotonic time, both in seconds."""
-        if awaited_node(snapshot) is not None:
+        if node_yet_to_report_volumes(snapshot) is not None:
             return Decision()
         before = snapshot
         changes: list[Change] = []
@@ -87,7 +87,7 @@ class VolumePrimaries:
             if crowded := cancel_moves_to_full_nodes(snapshot):
                 snapshot, changes = snapshot.with_changes(crowded), [*changes, *crowded]
         wakes: list[float | None] = []
-        demands = Demands()
+        demands = RequirementsCache()
         volumes = sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id)
         sets: Mapping[str, str] = {volume.id: volume.copy_set for volume in volumes}
         with faults.guard(VOLUMES_STEP):  # otherwise the sets stay as they are
@@ -115,13 +115,13 @@ class VolumePrimaries:
                     changes += ended
                 elif (
                     _needs_no_decision(volume)
-                    and not is_lost(snapshot, volume)
+                    and not is_primary_lost(snapshot, volume)
                     and not nodes_never_given_volume(snapshot, volume.spec.name)
                 ):
                     self.settled_volumes.add(volume.spec.name)
         changes += self._begin_automatic_moves(snapshot, now, faults, new_id)
         with faults.guard(VOLUMES_STEP):
-            changes += record_volumes_of_former_holders(before, changes)
+            changes += record_volumes_of_withdrawn_copies(before, changes)
         return Decision(tuple(changes), earliest(wakes))
 
     def begin_moves_for_new_tasks(
@@ -132,14 +132,17 @@ class VolumePrimaries:
         This runs before the scheduler, which would otherwise advise users to start the tasks without their data."""
         with faults.guard(VOLUMES_STEP):
             new = (task for task in snapshot.tasks.unplaced() if task.status.state < TASK_STATE_PENDING)
-            if any(may_need_volume_move(snapshot, task) for task in new) and awaited_node(snapshot) is None:
+            if (
+                any(may_need_volume_move(snapshot, task) for task in new)
+                and node_yet_to_report_volumes(snapshot) is None
+            ):
                 return self._begin_automatic_moves(snapshot, now, faults, new_id)
         return []
 
     def _begin_automatic_moves(
         self, snapshot: Snapshot, now: float, faults: Faults, new_id: Callable[[], str]
     ) -> list[Change]:
-        evictions = Evictions(snapshot, now, new_id, self.max_idle_moves)
+        evictions = VolumeEvictions(snapshot, now, new_id, self.max_idle_moves)
         evictions.decide(faults)
         self.is_blocked = evictions.is_blocked
         return evictions.changes
@@ -169,7 +172,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
     `waited`: the seconds for which the volume has certainly been leaving its primary."""
     primary = volume.home
     if not primary.node_id:
-        if node_id := first_primary(snapshot, volume):
+        if node_id := find_first_primary(snapshot, volume):
             set_primary(snapshot, volume, node_id, now, keeps_own=True)
         return None
     node = snapshot.nodes.get(primary.node_id)
@@ -177,7 +180,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
         primary.keeps_lease, waited = False, 0.0  # the wait for the lease begins when this is committed
     if not primary.next_node_id:
         primary.ClearField("stopping_first")
-    clock = LossClock(now, waited, partial(replacements_paused_until, snapshot, now))
+    clock = FailoverClock(now, waited, partial(replacements_paused_until, snapshot, now))
     if node is None or has_lost(node, volume):
         if node is not None and is_out_of_service(node) and not primary.promoted_node_id:
             return replace_unfit_primary(snapshot, volume, node, clock)
@@ -198,7 +201,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
     )
 
 
-def _handle_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
+def _handle_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: FailoverClock) -> float | None:
     """Fails a volume over if it can, because its primary node is down or removed. Returns when to decide again.
 
     A move in progress survives a short outage of that node, unless a copy takes over meanwhile."""
@@ -210,11 +213,11 @@ def _handle_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, 
     return earliest([wake_at, ends])
 
 
-def _choose_copy_nodes(snapshot: Snapshot, volume: Volume, now: float, demands: Demands) -> float | None:
+def _choose_copy_nodes(snapshot: Snapshot, volume: Volume, now: float, demands: RequirementsCache) -> float | None:
     """Chooses the nodes that keep copies of the volume, and writes them into `volume`. Returns when to choose again."""
-    if volume.home.node_id and (is_lost(snapshot, volume) or volume.home.conflict):
+    if volume.home.node_id and (is_primary_lost(snapshot, volume) or volume.home.conflict):
         return None  # no node can make a new copy, so keep all existing ones
-    chosen = choose_copies(snapshot, volume, now, demands) if volume.home.node_id else None
+    chosen = choose_copy_nodes(snapshot, volume, now, demands) if volume.home.node_id else None
     nodes = [copy.node_id for copy in volume.copies]
     if chosen is None or list(chosen.nodes) != nodes:
         del volume.copies[:]

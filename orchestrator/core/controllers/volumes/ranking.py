@@ -6,39 +6,42 @@ from swarm.v1.types_pb2 import Node, Volume
 
 from orchestrator.core.scheduler.members import ranking_for_move
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.copies import can_run, demands_on
-from orchestrator.core.volumes.groups import Group
-from orchestrator.core.volumes.homes import copies_of, others_in_set
-from orchestrator.core.volumes.room import Rooms
-from orchestrator.core.volumes.targets import Targets
-from orchestrator.core.volumes.users import Users
+from orchestrator.core.volumes.copies import can_run_tasks, demands_of_volume_users
+from orchestrator.core.volumes.groups import MoveGroup
+from orchestrator.core.volumes.primary_nodes import copies_of, other_volumes_in_copy_set
+from orchestrator.core.volumes.room import FreeResources
+from orchestrator.core.volumes.targets import MoveTargets
+from orchestrator.core.volumes.users import VolumeSlotIndex
 
 
-def best_target_node(snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) -> Node | None:
+def best_target_node(snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGroup, rooms: FreeResources) -> Node | None:
     """The node to which a group of volumes should move, or None if no node may get it.
 
     It prefers the node with the other volumes of these tasks, then one apart from the other members of their quorum and
     their other replicas, then the one with the newest copy, and then the one with the fewest volumes."""
-    targets, leaving = Targets(snapshot, users, group, rooms), [(user.service.id, user.slot) for user in group.users]
+    targets, leaving = (
+        MoveTargets(snapshot, users, group, rooms),
+        [(user.service.id, user.slot) for user in group.users],
+    )
     if not (able := list(targets.eligible_nodes())):
         return None
     rankings = [ranking_for_move(snapshot, service, leaving) for service in group.services]
     copies = [copy.node.id for volume in targets.volumes for copy in copies_of(snapshot, volume)]
     chosen = {copy.node_id for volume in targets.volumes for copy in volume.copies}
-    in_set = (other for volume in targets.volumes for other in others_in_set(snapshot, volume))
-    of_set = [demand for other in in_set for demand in demands_on(snapshot, other)]
+    in_set = (other for volume in targets.volumes for other in other_volumes_in_copy_set(snapshot, volume))
+    of_set = [demand for other in in_set for demand in demands_of_volume_users(snapshot, other)]
     arriving, beside = (
         Counter(each.home.next_node_id for each in snapshot.volumes),
         _nodes_with_slot_volumes(snapshot, users, group),
     )
 
     def rank(node: Node) -> tuple[bool, list[int], int, bool, bool, int, str]:
-        held = max(len(node.description.used_volumes), len(snapshot.volumes.with_primary(node.id)))
+        held = max(len(node.description.used_volumes), len(snapshot.volumes.with_primary_node(node.id)))
         return (
             node.id not in beside,
             max((crowding(node) for crowding in rankings), default=[]),
             copies.index(node.id) if node.id in copies else len(copies),
-            not can_run(node, of_set),
+            not can_run_tasks(node, of_set),
             node.id not in chosen,
             held + arriving[node.id],
             node.id,
@@ -47,7 +50,7 @@ def best_target_node(snapshot: Snapshot, users: Users, group: Group, rooms: Room
     return next(filter(targets.is_valid_target, sorted(able, key=rank)), None)
 
 
-def _nodes_with_slot_volumes(snapshot: Snapshot, users: Users, group: Group) -> set[str]:
+def _nodes_with_slot_volumes(snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGroup) -> set[str]:
     """The nodes where the volumes of the group's slots are, or will be."""
     found = set()
     for user in group.users:

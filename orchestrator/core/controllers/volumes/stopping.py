@@ -12,7 +12,7 @@ from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Task, Volume
 from orchestrator.core.services.databases import may_convert_data
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended
-from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.primary_nodes import volumes_with_primary
 
 CLEAN_UP = 10.0  # seconds that a stop may take beyond its grace periods
 

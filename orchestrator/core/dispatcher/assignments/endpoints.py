@@ -49,7 +49,7 @@ class EndpointPhase(NamedTuple):
     leaving: bool  # it should stop or its node is suspect, but it could still take connections
 
 
-def phase_of(task: types.Task, *, node_is_live: bool, node_is_suspect: bool = False) -> EndpointPhase | None:
+def endpoint_phase_of(task: types.Task, *, node_is_live: bool, node_is_suspect: bool = False) -> EndpointPhase | None:
     """Derives the endpoint phase of a task that names a node. Returns None if the task is not assigned yet.
 
     A node is *suspect* if it is down only because it is unfit (a broken disk or tunnels), or because it sends no
@@ -162,7 +162,9 @@ def service_endpoints_of(
         )
 
 
-def attached_containers(node: types.Node) -> Iterator[tuple[dispatcher.Endpoint, dispatcher.ServiceEndpoint]]:
+def endpoints_of_standalone_containers(
+    node: types.Node,
+) -> Iterator[tuple[dispatcher.Endpoint, dispatcher.ServiceEndpoint]]:
     """The standalone containers on networks of the swarm. For other nodes, each is a service with one task."""
     for allocation in node.attachments:
         attachment, container_id = allocation.attachment, allocation.request.container_id
@@ -186,7 +188,7 @@ def attached_containers(node: types.Node) -> Iterator[tuple[dispatcher.Endpoint,
             )
 
 
-def peer_of(node: types.Node) -> dispatcher.NodePeer | None:
+def tunnel_peer_of(node: types.Node) -> dispatcher.NodePeer | None:
     """The tunnel peer for `node`. None if the node's address is not known."""
     if not node.description.address:
         return None

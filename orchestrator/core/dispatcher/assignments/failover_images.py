@@ -15,8 +15,14 @@ from orchestrator.core.dispatcher.assignments.needs import STEP
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 from orchestrator.core.store import Kind, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
-from orchestrator.core.volumes.failover_images import able_nodes, copy_nodes, fails_over, images_of, pod_services
-from orchestrator.core.volumes.homes import has_slot_volumes, possible_users
+from orchestrator.core.volumes.failover_images import (
+    failover_node_ids,
+    has_failover,
+    images_of,
+    nodes_able_to_run,
+    pod_services,
+)
+from orchestrator.core.volumes.primary_nodes import has_slot_volumes, services_that_may_use
 
 type _ChangedIds = Mapping[Kind[Any], list[str]]
 
@@ -30,7 +36,7 @@ class _ImagesToFetch(NamedTuple):
     fragment: bytes = b""
 
 
-class FailoverNodes:
+class FailoverImageTracker:
     """Tracks which nodes must fetch which images in advance, to be ready for a failover. Update it with `apply`."""
 
     def __init__(self, faults: Faults) -> None:
@@ -65,10 +71,10 @@ class FailoverNodes:
         """Yields the services that may use a changed volume which has or had `failover`."""
         for volume_id in touched.get(kinds.VOLUME, ()):
             name, volume = self._volumes.pop(volume_id, ""), snapshot.volumes.get(volume_id)
-            if volume is not None and fails_over(volume):
+            if volume is not None and has_failover(volume):
                 name = self._volumes[volume_id] = volume.spec.name
             if name:
-                yield from (service.id for service in possible_users(snapshot, name))
+                yield from (service.id for service in services_that_may_use(snapshot, name))
 
     def _affected_services(self, snapshot: Snapshot, touched: _ChangedIds) -> Iterator[str]:
         yield from touched.get(kinds.SERVICE, ())
@@ -90,7 +96,7 @@ class FailoverNodes:
 
 
 def _images_to_fetch_for(snapshot: Snapshot, service: Service | None) -> _ImagesToFetch:
-    if service is None or not (node_ids := copy_nodes(snapshot, service)):
+    if service is None or not (node_ids := failover_node_ids(snapshot, service)):
         return _ImagesToFetch()
     team, logins = snapshot.teams.owner_of(service.spec.name), snapshot.table(kinds.SERVICE_LOGINS).get(service.id)
     message = FailoverImages(
@@ -102,6 +108,6 @@ def _images_to_fetch_for(snapshot: Snapshot, service: Service | None) -> _Images
     return _ImagesToFetch(
         pod=frozenset(each.id for each in pod_services(snapshot, service)),
         copy_nodes=frozenset(node_ids),
-        receivers=frozenset(able_nodes(snapshot, service, node_ids)),
+        receivers=frozenset(nodes_able_to_run(snapshot, service, node_ids)),
         fragment=wire.other_fragment(message, memory_only=True),
     )

@@ -18,14 +18,14 @@ VARIABLE = "SWARM_LARGE_ABOVE"  # NODES,TASKS
 SHORTEST_PREFIX = 16  # a host that holds samples has kernel entries for every address of the subnet
 
 
-class Threshold(NamedTuple):
+class LargeServiceThreshold(NamedTuple):
     """The limits above which a service is large. The swarm must have more nodes, and the service more tasks, than this."""
 
     nodes: int = 100
     tasks: int = 64
 
     @classmethod
-    def configured(cls) -> Threshold:
+    def configured(cls) -> LargeServiceThreshold:
         """The limits from the environment variable SWARM_LARGE_ABOVE, or else the defaults."""
         text = os.environ.get(VARIABLE, "")
         nodes, _, tasks = text.partition(",")

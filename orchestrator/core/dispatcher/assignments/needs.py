@@ -10,7 +10,7 @@ from orchestrator.core.store import Key
 STEP = "the dispatcher"  # how an error in this package names the part of the manager that raised it
 
 
-class Needs:
+class ObjectsNeededByNodes:
     """Reference counts of the stored objects that each node needs."""
 
     def __init__(self) -> None:

@@ -22,7 +22,7 @@ def wire_key(key: Key) -> wire.Key:
     return wire.other_key(kind.message, id_)
 
 
-def fragment_of(snapshot: Snapshot, key: Key) -> bytes:
+def serialize_stored_object(snapshot: Snapshot, key: Key) -> bytes:
     """The current object, serialized. If it no longer exists, this is its removal."""
     kind, id_ = key
     obj: Any = snapshot.get(kind, id_)

@@ -1,7 +1,7 @@
 """Tracks the proxy nodes and what they hold: settings, and the routes with their certificates, secrets and logins.
 
-All proxy nodes hold the same objects, so each is serialized once. Secrets are counted in `Needs`, because a task of the
-node may use them as well. A drained node stays a proxy node, because DNS still names it. Pure.
+All proxy nodes hold the same objects, so each is serialized once. Secrets are counted in `ObjectsNeededByNodes`, because a
+task of the node may use them as well. A drained node stays a proxy node, because DNS still names it. Pure.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -17,13 +17,13 @@ from swarm.v1.proxy_pb2 import Election, ProxyLogin, ProxySettings, RoutedServic
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
+from orchestrator.core.dispatcher.assignments.needs import STEP, ObjectsNeededByNodes
 from orchestrator.core.dispatcher.assignments.sections import SharedSection
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 from orchestrator.core.identity.users.site_cookies import proxy_login
-from orchestrator.core.queries.clone_guards import spec_with_served_routes
-from orchestrator.core.queries.clones import clone_owning, original_domains
-from orchestrator.core.queries.floating import election_of
+from orchestrator.core.queries.clone_guards import spec_with_effective_routes
+from orchestrator.core.queries.clones import find_owning_clone, original_domains
+from orchestrator.core.queries.floating import floating_address_election
 from orchestrator.core.queries.routes import console_service
 from orchestrator.core.store import Key, Kind, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
@@ -31,13 +31,13 @@ from orchestrator.core.store.faults import Faults
 SETTINGS_ID = "proxy"
 
 
-class Proxies:
+class ProxyAssignments:
     """Tracks the proxy nodes, and the routes, certificates, logins and settings that they must hold.
 
     It registers the secrets of the routes in `needs`, for each proxy node.
     """
 
-    def __init__(self, needs: Needs, faults: Faults) -> None:
+    def __init__(self, needs: ObjectsNeededByNodes, faults: Faults) -> None:
         self._guard = partial(faults.guard, STEP)
         self._needs = needs
         self._selection: object = None  # what `is_proxy_node` reads of the cluster
@@ -49,7 +49,7 @@ class Proxies:
         self._routed: set[str] = set()  # services
         self._clones: set[str] = set()  # those of them that follow the routes of an original
         self._service_of: dict[str, str] = {}  # by revision
-        self._used = Needs()  # the secrets of each service
+        self._used = ObjectsNeededByNodes()  # the secrets of each service
         self._secrets: set[Key] = set()
 
     def assignments_of(self, node_id: str) -> Iterable[bytes]:
@@ -75,7 +75,7 @@ class Proxies:
         cluster = snapshot.cluster or types.Cluster()
         if kinds.CLUSTER in touched or kinds.NODE in touched or kinds.SECRET in touched:
             with self._guard(kinds.CLUSTER, cluster.id):
-                self._election = election_of(snapshot)
+                self._election = floating_address_election(snapshot)
         is_selected = self._find_proxy_nodes(snapshot, cluster, touched.get(kinds.NODE, []))
         settings = _proxy_settings(cluster, self._election, len(self._up))
         self._put_object(ProxySettings, SETTINGS_ID, settings if self._routed else None)
@@ -126,7 +126,7 @@ class Proxies:
         service = console_service(snapshot) if service_id == CONSOLE_ID else snapshot.services.get(service_id)
         routed, clone, secrets = None, None, set()
         if service is not None and service.spec.routes and not service.removing:  # its domains are free already
-            routed, clone = proxied_service(snapshot, service), clone_owning(snapshot, service.spec.name)
+            routed, clone = proxied_service(snapshot, service), find_owning_clone(snapshot, service.spec.name)
             self._service_of.update({each.id: service_id for each in snapshot.revisions.of_service(service_id)})
             secrets = {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)}
         self._put_object(RoutedService, service_id, routed)
@@ -153,8 +153,8 @@ class Proxies:
 def proxied_service(snapshot: Snapshot, service: types.Service) -> RoutedService:
     """Builds the message that tells the proxies a service's routes. A clone's routes get its original's access rules."""
     revisions = snapshot.revisions.of_service(service.id)
-    routed = routed_service(service, revisions, spec_with_served_routes(snapshot, service.spec).routes)
-    if clone := clone_owning(snapshot, service.spec.name):
+    routed = routed_service(service, revisions, spec_with_effective_routes(snapshot, service.spec).routes)
+    if clone := find_owning_clone(snapshot, service.spec.name):
         routed.original_domains.extend(sorted(original_domains(snapshot, clone)))
     return routed
 

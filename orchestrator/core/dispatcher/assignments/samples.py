@@ -166,7 +166,7 @@ class _GroupReaders:
         return added
 
 
-class Samples:
+class EndpointSamples:
     """Decides which endpoints of large services each session (*reader*) gets.
 
     A session gets updates from its call of `register_session` until `forget_session`.

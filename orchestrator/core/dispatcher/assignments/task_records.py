@@ -20,8 +20,13 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.assignments import wire
 from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
-from orchestrator.core.dispatcher.assignments.endpoints import EndpointPhase, awaits_health, endpoints_of, phase_of
-from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
+from orchestrator.core.dispatcher.assignments.endpoints import (
+    EndpointPhase,
+    awaits_health,
+    endpoint_phase_of,
+    endpoints_of,
+)
+from orchestrator.core.dispatcher.assignments.needs import STEP, ObjectsNeededByNodes
 from orchestrator.core.dispatcher.assignments.networks import NetworkEndpoints
 from orchestrator.core.store import Key, Snapshot, copy_of, kinds
 from orchestrator.core.store.collector import acyclic
@@ -63,7 +68,9 @@ class TaskRecords:
     The objects that the tasks use are registered in `needs`, and their endpoints in `endpoints`.
     """
 
-    def __init__(self, needs: Needs, endpoints: NetworkEndpoints, ingress_id: str, faults: Faults) -> None:
+    def __init__(
+        self, needs: ObjectsNeededByNodes, endpoints: NetworkEndpoints, ingress_id: str, faults: Faults
+    ) -> None:
         self._faults = faults
         self._to_retry: set[str] = set()  # the tasks whose update raised an error in the last batch
         self._needs = needs
@@ -133,7 +140,9 @@ class TaskRecords:
         node_id = task.node_id if task is not None else ""
         is_live, is_suspect = node_id in self._live_nodes, node_id in self._suspect_nodes
         phase = (
-            phase_of(task, node_is_live=is_live, node_is_suspect=is_suspect) if task is not None and node_id else None
+            endpoint_phase_of(task, node_is_live=is_live, node_is_suspect=is_suspect)
+            if task is not None and node_id
+            else None
         )
         if old is not None and (phase is None or node_id != old.node_id):
             self._remove_record(task_id, old, diff)

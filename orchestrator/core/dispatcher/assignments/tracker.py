@@ -35,18 +35,18 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from orchestrator.core.dispatcher.assignments import wire
 from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
 from orchestrator.core.dispatcher.assignments.endpoints import (
-    attached_containers,
+    endpoints_of_standalone_containers,
     is_assigned,
-    peer_of,
     service_endpoints_of,
+    tunnel_peer_of,
 )
-from orchestrator.core.dispatcher.assignments.failover_images import FailoverNodes
-from orchestrator.core.dispatcher.assignments.large_services import Threshold
-from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
+from orchestrator.core.dispatcher.assignments.failover_images import FailoverImageTracker
+from orchestrator.core.dispatcher.assignments.large_services import LargeServiceThreshold
+from orchestrator.core.dispatcher.assignments.needs import STEP, ObjectsNeededByNodes
 from orchestrator.core.dispatcher.assignments.networks import GroupChange, NetworkEndpoints, NetworkGroup
-from orchestrator.core.dispatcher.assignments.objects import fragment_of, wire_key
-from orchestrator.core.dispatcher.assignments.proxies import Proxies
-from orchestrator.core.dispatcher.assignments.samples import NetworkJoinsAndLeaves, SampleReader, Samples
+from orchestrator.core.dispatcher.assignments.objects import serialize_stored_object, wire_key
+from orchestrator.core.dispatcher.assignments.proxies import ProxyAssignments
+from orchestrator.core.dispatcher.assignments.samples import EndpointSamples, NetworkJoinsAndLeaves, SampleReader
 from orchestrator.core.dispatcher.assignments.sections import Digests, SharedSection
 from orchestrator.core.dispatcher.assignments.task_records import TaskRecords
 from orchestrator.core.dispatcher.assignments.volumes import VolumeLocations
@@ -59,11 +59,15 @@ class AssignmentTracker:
     """Keeps each node's assignments, the objects that its agent must hold, in step with the store."""
 
     def __init__(
-        self, snapshot: Snapshot, threshold: Threshold | None = None, seed: str = "", faults: Faults = STRICT
+        self,
+        snapshot: Snapshot,
+        threshold: LargeServiceThreshold | None = None,
+        seed: str = "",
+        faults: Faults = STRICT,
     ) -> None:
         self._faults = faults
         self._guard = partial(faults.guard, STEP)
-        self._threshold = threshold or Threshold()
+        self._threshold = threshold or LargeServiceThreshold()
         self._rng = random.Random(seed)
         self._rebuild(snapshot)
 
@@ -74,18 +78,18 @@ class AssignmentTracker:
     def _rebuild(self, snapshot: Snapshot) -> None:
         self.snapshot, self._is_consistent = snapshot, False
         self._ingress_id, self._default_id = _ingress_and_default_ids(snapshot)
-        self._needs = Needs()
+        self._needs = ObjectsNeededByNodes()
         self._endpoints = NetworkEndpoints()
-        self.samples = Samples(self._endpoints, self._rng)
+        self.samples = EndpointSamples(self._endpoints, self._rng)
         self._tasks = TaskRecords(self._needs, self._endpoints, self._ingress_id, self._faults)
-        self._proxies = Proxies(self._needs, self._faults)
+        self._proxies = ProxyAssignments(self._needs, self._faults)
         self._service_networks: dict[str, tuple[str, ...]] = {}
         self._peers: dict[str, SharedSection] = {}  # by name
         self._mesh = wire.mesh_fragment(snapshot.cluster)
         # node → its standalone containers, with their networks
         self._attachments: dict[str, frozenset[tuple[str, str]]] = {}
         self._volume_places = VolumeLocations(self._faults)
-        self._failover_nodes = FailoverNodes(self._faults)
+        self._failover_nodes = FailoverImageTracker(self._faults)
         self._image_holders: dict[str, set[str]] = {}
         followed: list[Kind[Any]] = [
             kinds.NODE,
@@ -162,7 +166,7 @@ class AssignmentTracker:
         network_ids, held = sorted(self.networks_of(node_id)), held or {}
         fragments = self.samples.register_session(reader, network_ids, held) if reader is not None else []
         for network_id in network_ids:
-            fragments.append(fragment_of(self.snapshot, (kinds.NETWORK, network_id)))
+            fragments.append(serialize_stored_object(self.snapshot, (kinds.NETWORK, network_id)))
             fragments += self._endpoints.common_section(network_id).fragments_to_send(held)
         own = peer_section(node_id)
         for name, peers in self._peers.items():
@@ -222,7 +226,7 @@ class AssignmentTracker:
 
     def _update_peer(self, node_id: str, diff: AssignmentDiff | None) -> None:
         node = self.snapshot.nodes.get(node_id)
-        peer = peer_of(node) if node is not None else None
+        peer = tunnel_peer_of(node) if node is not None else None
         fragment = wire.change_fragment(dispatcher.AssignedObject(peer=peer)) if peer is not None else None
         name, key = peer_section(node_id), wire.peer_key(node_id)
         change = self._peers.setdefault(name, SharedSection(name)).put(key, fragment)
@@ -238,7 +242,11 @@ class AssignmentTracker:
     def _update_standalone_containers(self, node_id: str) -> None:
         """Updates the standalone containers of this node. The node needs their networks."""
         node = self.snapshot.nodes.get(node_id)
-        found = {(one.network_id, one.task_id): (one, name) for one, name in attached_containers(node)} if node else {}
+        found = (
+            {(one.network_id, one.task_id): (one, name) for one, name in endpoints_of_standalone_containers(node)}
+            if node
+            else {}
+        )
         before, after = self._attachments.pop(node_id, frozenset()), frozenset(found)
         for network_id, container_id in sorted(before - after):
             self._endpoints.remove_endpoint(network_id, container_id, container_id, node_id)
@@ -290,11 +298,11 @@ class AssignmentTracker:
         """Sends a changed or removed object to the nodes that hold it."""
         holders = self._needs.nodes_needing(key)
         if holders:
-            _add_to_diff({wire_key(key): fragment_of(self.snapshot, key)}, holders, diff)
+            _add_to_diff({wire_key(key): serialize_stored_object(self.snapshot, key)}, holders, diff)
 
     def _send_networks(self, changed_ids: Iterable[str], diff: AssignmentDiff) -> None:
         for network_id in changed_ids:
-            fragment = fragment_of(self.snapshot, (kinds.NETWORK, network_id))
+            fragment = serialize_stored_object(self.snapshot, (kinds.NETWORK, network_id))
             diff.networks.setdefault(network_id, {})[wire.network_key(network_id)] = fragment
         if self._ingress_id in diff.networks:
             diff.all_nodes.update(diff.networks.pop(self._ingress_id))
@@ -345,7 +353,7 @@ class AssignmentTracker:
         """
         if key[0] is kinds.SERVICE_LOGINS and self.snapshot.get(*key) is None:
             return {}
-        content = {wire_key(key): fragment_of(self.snapshot, key)}
+        content = {wire_key(key): serialize_stored_object(self.snapshot, key)}
         if key[0] is kinds.NETWORK:
             content.update(self._endpoints.common_section(key[1]).fragments)
         return content

@@ -23,10 +23,10 @@ from swarm.basics.clock import seconds_of, timestamp
 from swarm.rules.task_causes import cannot_run_proxy, is_out_of_service
 from swarm.v1.types_pb2 import NODE_STATE_READY, HostFault, Node, Unfitness
 
-from orchestrator.core.queries.addresses import lost_address
-from orchestrator.core.queries.floating import why_not_candidate
+from orchestrator.core.queries.addresses import find_lost_address_problem
+from orchestrator.core.queries.floating import why_cannot_hold_floating_address
 from orchestrator.core.queries.proxies import proxy_nodes
-from orchestrator.core.queries.tunnels import SETTLED, has_ipv6_tunnel, has_keys
+from orchestrator.core.queries.tunnels import TUNNEL_SETTLE_TIME, has_ipv6_tunnel, has_wireguard_keys
 from orchestrator.core.store import Snapshot
 
 ROUNDS = 3
@@ -43,7 +43,7 @@ class _UnconfirmedFault:
     rounds: int = 0
 
 
-class Fitness:
+class UnfitNodeDetector:
     """Decides on the leader which nodes are unfit because their disk or tunnels do not work.
 
     In its methods, `steady` is the monotonic time, and `now` the wall-clock time.
@@ -176,7 +176,9 @@ def _has_heartbeat(node: Node) -> bool:
 
 def _can_serve_visitors(proxy: Node) -> bool:
     is_ready = proxy.status.state == NODE_STATE_READY and not proxy.description.shutting_down
-    return is_ready and not (_has_fault_or_verdict(proxy) or cannot_run_proxy(proxy) or why_not_candidate(proxy))
+    return is_ready and not (
+        _has_fault_or_verdict(proxy) or cannot_run_proxy(proxy) or why_cannot_hold_floating_address(proxy)
+    )
 
 
 def _unreachable_neighbours(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
@@ -186,16 +188,16 @@ def _unreachable_neighbours(snapshot: Snapshot, node: Node, now: float) -> Seque
     encryption.
     """
     ingress = snapshot.networks.ingress()
-    if ingress is None or now < seconds_of(ingress.meta.updated_at) + SETTLED:
+    if ingress is None or now < seconds_of(ingress.meta.updated_at) + TUNNEL_SETTLE_TIME:
         return ()
 
     def has_tunnels(each: Node) -> bool:
-        is_settled = each.status.state == NODE_STATE_READY and now >= seconds_of(each.status.since) + SETTLED
-        is_able = has_keys(each) if ingress.encrypted else not has_ipv6_tunnel(each)
+        is_settled = each.status.state == NODE_STATE_READY and now >= seconds_of(each.status.since) + TUNNEL_SETTLE_TIME
+        is_able = has_wireguard_keys(each) if ingress.encrypted else not has_ipv6_tunnel(each)
         return is_settled and is_able
 
     if not has_tunnels(node):
         return ()
     silent = filter(None, map(snapshot.nodes.get, node.description.fault.silent_node_ids))
-    able = (each for each in silent if has_tunnels(each) and not lost_address(each))
+    able = (each for each in silent if has_tunnels(each) and not find_lost_address_problem(each))
     return [each for each in able if not (each.behind_nat and node.behind_nat)]

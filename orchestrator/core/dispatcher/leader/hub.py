@@ -28,21 +28,21 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
-from orchestrator.core.dispatcher.leader.fitness import Fitness
+from orchestrator.core.dispatcher.leader.fitness import UnfitNodeDetector
 from orchestrator.core.dispatcher.leader.leases import LeaseGranter, Reply
 from orchestrator.core.dispatcher.leader.nodes import (
     Cloned,
     Down,
     FitnessVerdict,
     NodeIntent,
-    NodeIntents,
+    PendingNodeChanges,
     Ready,
     Refused,
 )
 from orchestrator.core.dispatcher.leader.registry import SessionClaim, SessionRegistry
-from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodes
+from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodeDetector
 from orchestrator.core.dispatcher.leader.watermark import AcknowledgementTable
-from orchestrator.core.dispatcher.liveness import LEADER_BEAT, TICK, Liveness
+from orchestrator.core.dispatcher.liveness import LEADER_BEAT, TICK, HeartbeatDeadlines
 from orchestrator.core.dispatcher.sessions.session import AgentSession
 from orchestrator.core.dispatcher.sessions.settings import is_period_raised_by_swarm_size
 from orchestrator.core.dispatcher.sessions.statuses import StatusBatch, status_changes
@@ -84,7 +84,7 @@ class LeaderSide:
     """
 
     def __init__(
-        self, hub: Dispatcher, transactions: Transactions, slow_nodes: SlowNodes, *, previous_leader: str = ""
+        self, hub: Dispatcher, transactions: Transactions, slow_nodes: SlowNodeDetector, *, previous_leader: str = ""
     ) -> None:
         now = hub.clock.monotonic()
         self._hub = hub
@@ -92,11 +92,11 @@ class LeaderSide:
         self._slow_nodes = slow_nodes
         self._previous_leader = previous_leader
         self._registry = SessionRegistry()
-        self._liveness = Liveness(hub.preferred_period(), now)
-        self._fitness = Fitness()
+        self._liveness = HeartbeatDeadlines(hub.preferred_period(), now)
+        self._fitness = UnfitNodeDetector()
         self._acknowledgements = AcknowledgementTable()
         self._applied_index = hub.assignments.index
-        self._intents = NodeIntents()
+        self._intents = PendingNodeChanges()
         self._leases = LeaseGranter(lambda timeout: transactions.barrier(timeout=timeout), hub.store_snapshot)
         self._down: set[str] = set()  # nodes that this leader declared down
         self._leaving: set[str] = set()  # nodes that announced in their current session that they leave
@@ -383,7 +383,7 @@ class LeaderSide:
 
     def _forget_removed_nodes(self) -> None:
         nodes = self._hub.snapshot.nodes
-        # Most removed nodes were already down, and `Liveness` forgets nodes that are down.
+        # Most removed nodes were already down, and `HeartbeatDeadlines` forgets nodes that are down.
         known = {*self._liveness.watched_nodes(), *self._leaving, *self._down, *self._registry.known_nodes()}
         for node_id in [node_id for node_id in known if node_id not in nodes]:
             self._liveness.forget_node(node_id)

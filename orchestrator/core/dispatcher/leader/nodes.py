@@ -14,9 +14,9 @@ from swarm.rules.task_causes import is_out_of_service, why_unfit
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.identity.membership import use_mesh_address
-from orchestrator.core.queries.renamed_hosts import note_former_name
+from orchestrator.core.queries.renamed_hosts import record_former_host_name
 from orchestrator.core.store import Snapshot, Update, copy_of
-from orchestrator.core.volumes.given_volumes import record_after_report
+from orchestrator.core.volumes.given_volumes import given_volumes_after_report
 
 
 @dataclass(frozen=True)
@@ -62,7 +62,7 @@ class Refused:
 NodeIntent = Ready | Down | Cloned | FitnessVerdict | Refused
 
 
-class NodeIntents:
+class PendingNodeChanges:
     """The changes of nodes that wait to be written to the store.
 
     Each change is an *intent*. A node has at most one of each kind, and only the newer one of `Ready` and `Down`.
@@ -84,16 +84,16 @@ class NodeIntents:
         else:
             self._states[node_id] = intent
 
-    def take(self) -> NodeIntents:
+    def take(self) -> PendingNodeChanges:
         """Removes all intents and returns them."""
-        taken = NodeIntents()
+        taken = PendingNodeChanges()
         taken._states, self._states = self._states, {}
         taken._clones, self._clones = self._clones, {}
         taken._verdicts, self._verdicts = self._verdicts, {}
         taken._refusals, self._refusals = self._refusals, {}
         return taken
 
-    def requeue(self, other: NodeIntents) -> None:
+    def requeue(self, other: PendingNodeChanges) -> None:
         """Puts back intents that could not be written, unless a node has newer ones.
 
         Fitness verdicts and refusals are dropped, because their sources repeat them.
@@ -111,7 +111,7 @@ class NodeIntents:
                 wanted = self._node_with_changes(node, now, snapshot.cluster or types.Cluster())
                 if _mesh_keys(wanted) - _mesh_keys(node):
                     _drop_keys_of_other_nodes(wanted, owners())
-                if (given := record_after_report(snapshot, node, wanted)) is not None:
+                if (given := given_volumes_after_report(snapshot, node, wanted)) is not None:
                     wanted.given.CopyFrom(given)
                 if wanted != node:
                     changes.append(Update(wanted))
@@ -147,7 +147,7 @@ def _mark_ready(node: types.Node, ready: Ready, now: float, epoch: int) -> None:
     node.description.CopyFrom(ready.description)
     if not node.description.address:
         node.description.address = old_address
-    note_former_name(node, old_name, now)
+    record_former_host_name(node, old_name, now)
     use_mesh_address(node)
     if old_address not in ("", node.description.address):
         status.moved_at.CopyFrom(timestamp(now))

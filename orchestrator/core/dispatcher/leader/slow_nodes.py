@@ -11,7 +11,7 @@ FAILURE_TTL = 1.5  # seconds for which a failed probe is valid
 MAX_PROBES = 100  # probes; if thousands of nodes are silent, the leader is busy enough
 
 
-class SlowNodes:
+class SlowNodeDetector:
     """Probes the agents of silent nodes, to find those that are only slow. `probe` returns the probe of a node's agent."""
 
     def __init__(self, probe: Callable[[types.Node], Probe]) -> None:

@@ -115,7 +115,7 @@ def guard_against_revocation(snapshot: Snapshot, session_id: str, now: float) ->
     return Update(copy_of(session))
 
 
-def after_use(credential: Credential, now: float) -> Credential:
+def credential_after_use(credential: Credential, now: float) -> Credential:
     """The credential as it must be stored after a use, or the same object if nothing changes.
 
     A session gets a later expiry. A token gets the time of its use."""

@@ -46,7 +46,7 @@ def log_in_by_token(snapshot: Snapshot, presented: str, token: str, now: float) 
         session = new_credential(token, user, Credential.SESSION, now + IDLE_TIMEOUT, seconds_of(credential.ends_at))
         changes = [credentials.end(credential), *credentials.add(snapshot, session, now)]
         return Login(user, session, token, changes, "invitation")
-    session = credentials.after_use(credential, now)
+    session = credentials.credential_after_use(credential, now)
     how = "token" if session.type == Credential.TOKEN else ""
     return Login(user, session, presented, [] if session is credential else [Update(session)], how)
 
@@ -195,7 +195,7 @@ def _mismatched_claims(trust: JobTrust, claims: Claims) -> list[str]:
     )
 
 
-def why_untrusted(snapshot: Snapshot, claims: Claims) -> str:
+def why_job_is_untrusted(snapshot: Snapshot, claims: Claims) -> str:
     """Explains why a CI job with these claims cannot log in, by comparing them with the closest user's. Empty if it can.
 
     Only administrators may see the result, because anybody can send a token."""

@@ -21,7 +21,7 @@ def granted_rights(snapshot: Snapshot, user: User) -> list[Rights]:
     return [user.spec.rights, *(mapped[group] for group in user.account.groups if group in mapped)]
 
 
-def with_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
+def with_current_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
     """The peer with the role and the teams that its user has now. A peer that is no user is returned unchanged.
 
     Raises Unauthenticated if the session has ended, and Unavailable if this manager has not received it yet."""

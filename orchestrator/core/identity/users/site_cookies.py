@@ -16,14 +16,14 @@ from swarm.v1.proxy_pb2 import ProxyLogin
 from swarm.v1.users_pb2 import Credential, SiteCookie
 
 from orchestrator.core.identity.users.rights import granted_rights
-from orchestrator.core.queries.clone_guards import spec_with_served_routes
+from orchestrator.core.queries.clone_guards import spec_with_effective_routes
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 CODE_SECONDS = 60
 MAX_COOKIES = 32  # of a session; a further one replaces the oldest
 
 
-def code_of(session_id: str, secret: str) -> str:
+def format_login_code(session_id: str, secret: str) -> str:
     return f"{session_id}.{secret}"
 
 
@@ -99,7 +99,7 @@ def _admitted_teams(snapshot: Snapshot, host: str) -> set[str]:
     routes = (
         route
         for service in snapshot.services.with_domain(domain)
-        for route in spec_with_served_routes(snapshot, service.spec).routes
+        for route in spec_with_effective_routes(snapshot, service.spec).routes
     )
     return {route.login for route in routes if route.login and route.domain == domain}
 

@@ -23,7 +23,7 @@ def check_boolean_labels(spec: ServiceSpec, known: ServiceSpec) -> None:
             raise InvalidArgument(f'service "{spec.name}": the label {key} is {said[:80]!r}; write true or false')
 
 
-def label_warnings(spec: ServiceSpec, known: ServiceSpec) -> Iterator[str]:
+def quorum_label_warnings(spec: ServiceSpec, known: ServiceSpec) -> Iterator[str]:
     """Warns of quorum labels without effect, and of changes that endanger a quorum.
 
     `known` is the stored spec, or empty."""

@@ -13,7 +13,7 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.validation.quorums import failover_refusals
 
 
-def check_failover(snapshot: Snapshot, changes: Collection[Change]) -> None:
+def check_quorum_has_no_failover(snapshot: Snapshot, changes: Collection[Change]) -> None:
     """Raises FailedPrecondition if the changes give a member of a quorum a volume with `failover`.
 
     The whole transaction is checked at once, because a deployment may turn the failover off and add the label at once."""
@@ -36,7 +36,7 @@ def _forbidden_failover_messages(snapshot: Snapshot) -> Iterator[str]:
     return failover_refusals(services, [each.spec for each in snapshot.table(kinds.VOLUME)])
 
 
-def health_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
+def missing_health_check_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
     """Warns if a member of a quorum has no health check, when it is new or gets new tasks."""
     if _is_member_without_check(new) and (not _is_member_without_check(old) or old.task != new.task):
         yield (

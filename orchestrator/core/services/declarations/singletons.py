@@ -10,7 +10,7 @@ from swarm.v1.types_pb2 import Service, ServiceSpec
 from orchestrator.validation.services import starts_first
 
 
-def check_no_canary(service: Service) -> None:
+def check_singleton_has_no_canary(service: Service) -> None:
     """Raises FailedPrecondition if a singleton has a canary, because a canary has a slot of its own."""
     if service.canary.tasks and is_singleton(service.spec):
         raise FailedPrecondition(

@@ -6,7 +6,7 @@ from swarm.basics.clock import is_ahead, seconds_of
 from swarm.v1.types_pb2 import BackupStatus, Cluster, Volume
 
 
-def next_date(subjects: Iterable[Volume | Cluster], now: float) -> float:
+def next_backup_timestamp(subjects: Iterable[Volume | Cluster], now: float) -> float:
     """The timestamp for a backup that begins now. It is always later than the newest backup in the repositories.
 
     This holds even if a wrong clock has dated that backup in the future. Otherwise a restore would take the older
@@ -15,14 +15,14 @@ def next_date(subjects: Iterable[Volume | Cluster], now: float) -> float:
     return max([now, *(status.contents_at.seconds + 1 for status in here)])
 
 
-def completed_at(status: BackupStatus, now: float) -> float:
+def last_complete_backup_at(status: BackupStatus, now: float) -> float:
     """The time of the newest backup of the swarm's state that includes all images. 0 if none, or if it is unknown."""
     is_newest = status.complete_at == status.contents_at or (status.plan.images and not status.problem)
     date = seconds_of(status.complete_at)
-    return backed_up_at(status, now) if is_newest else 0.0 if is_ahead(date, now) else date
+    return last_backup_at(status, now) if is_newest else 0.0 if is_ahead(date, now) else date
 
 
-def backed_up_at(status: BackupStatus, now: float) -> float:
+def last_backup_at(status: BackupStatus, now: float) -> float:
     """The wall-clock time of the newest backup. 0 if there is none, or if a wrong clock has made its age unknown."""
     date, attempt = seconds_of(status.contents_at), seconds_of(status.attempted_at)
     if not is_ahead(date, now):

@@ -20,7 +20,7 @@ DEFAULT_PERIOD = 30 * 24 * 3600.0  # seconds
 KEPT_DAMAGED = 5  # earlier targets whose damage is remembered
 
 
-def interval_of(cluster: Cluster | None) -> float:
+def verification_interval(cluster: Cluster | None) -> float:
     """The seconds between the verifications of two parts of a backup repository. 0 if verification is off."""
     if cluster is None:
         return 0.0
@@ -29,17 +29,17 @@ def interval_of(cluster: Cluster | None) -> float:
     return DEFAULT_PERIOD / PARTS
 
 
-def progress_of(subject: Subject) -> ReadBack:
+def verification_progress_of(subject: Subject) -> ReadBack:
     """How far the verification of the repository with the newest backup has come."""
     return read_back_of(subject.backup, subject.backup.stored_in)
 
 
-def can_read(snapshot: Snapshot, subject: Subject) -> bool:
+def can_verify_repository(snapshot: Snapshot, subject: Subject) -> bool:
     """Whether the backup repository can be verified now.
 
     A volume's primary node verifies the backups of that volume. The leader verifies those of the swarm's state."""
     has_backups = subject.backup.stored_in == subject.spec.backups.target
-    if not interval_of(snapshot.cluster) or not has_backups or why_backup_cannot_start(snapshot, subject):
+    if not verification_interval(snapshot.cluster) or not has_backups or why_backup_cannot_start(snapshot, subject):
         return False
     if isinstance(subject, Cluster):
         return True
@@ -49,7 +49,7 @@ def can_read(snapshot: Snapshot, subject: Subject) -> bool:
     return node.status.state == NODE_STATE_READY
 
 
-def is_due(progress: ReadBack, interval: float, now: float) -> bool:
+def is_verification_due(progress: ReadBack, interval: float, now: float) -> bool:
     """Whether the next part of a backup repository should be verified now.
 
     `now` is the wall-clock time. If the last attempt lies in the future, the clock was corrected, and the part is due."""
@@ -88,7 +88,7 @@ def _last_part_due_at(progress: ReadBack, now: float) -> float:
     return min(seconds_of(progress.planned_at) or now, now)
 
 
-def store_progress(status: BackupStatus, progress: ReadBack) -> None:
+def store_verification_progress(status: BackupStatus, progress: ReadBack) -> None:
     """Stores `progress` in `status`. The progress of other backup targets stays there only if they are damaged."""
     damaged = [each for each in status.read_backs if each.damage and each.target != progress.target]
     kept = deepcopy([*damaged[-KEPT_DAMAGED:], progress])

@@ -22,11 +22,11 @@ from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan, BackupSet, BackupStatus, Cluster, Config, Secret, ServiceRevision, Volume
 
 from orchestrator.core.images import catalog
-from orchestrator.core.queries.restores import are_backups_read
+from orchestrator.core.queries.restores import are_backups_being_restored
 from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.contents import awaited_node
-from orchestrator.core.volumes.homes import describe_loss, is_lost, report_of
+from orchestrator.core.volumes.contents import node_yet_to_report_volumes
+from orchestrator.core.volumes.primary_nodes import describe_loss, is_primary_lost, volume_report_of
 from orchestrator.stacks.states import has_served
 
 RETRY = 300.0  # seconds after a failed backup
@@ -36,24 +36,26 @@ IMAGES_TIMEOUT = 300.0  # seconds after a restore in which nodes report that the
 Subject = Volume | Cluster
 
 
-def backup_subjects(snapshot: Snapshot) -> Iterator[Subject]:
+def objects_with_backups(snapshot: Snapshot) -> Iterator[Subject]:
     """Everything that has scheduled backups: the swarm's own state, and volumes."""
     if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
         yield snapshot.cluster
     yield from (volume for volume in snapshot.table(kinds.VOLUME) if volume.spec.backups.target)
 
 
-def due_at(snapshot: Snapshot, subject: Subject) -> float:
+def backup_due_at(snapshot: Snapshot, subject: Subject) -> float:
     """The wall-clock time at which the next backup is due. 0 means at once."""
-    due = min(planned_at(snapshot, subject), _extra_backup_at(snapshot, subject))
+    due = min(scheduled_backup_at(snapshot, subject), _extra_backup_at(snapshot, subject))
     if isinstance(subject, Cluster) and subject.restored_epoch and has_images(subject.spec.backups):
         variants = (variant for image in catalog.table(snapshot) if image.used for variant in image.variants)
-        if awaited_node(snapshot) is not None or not all(catalog.live_holders(snapshot, each) for each in variants):
+        if node_yet_to_report_volumes(snapshot) is not None or not all(
+            catalog.live_holders(snapshot, each) for each in variants
+        ):
             return max(due, subject.restored_epoch + IMAGES_TIMEOUT)  # the epoch is the time of the restore
     return due
 
 
-def planned_at(snapshot: Snapshot, subject: Subject) -> float:
+def scheduled_backup_at(snapshot: Snapshot, subject: Subject) -> float:
     """The wall-clock time of the next backup by the schedule. 0 (at once) if the settings changed or a user requested one.
 
     Retries and the backups that follow releases are not considered."""
@@ -86,7 +88,7 @@ def _successful_release_times(snapshot: Snapshot) -> Iterator[float]:
             yield from (seconds_of(each.meta.updated_at) for each in releases if has_served(each))
 
 
-def is_state_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
+def is_state_backup_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
     """Whether a release, revision, secret or config is newer than the last backup of the swarm's state."""
     specs: Iterable[ServiceRevision | Secret | Config]
     specs = chain(snapshot.revisions, snapshot.table(kinds.SECRET), snapshot.table(kinds.CONFIG))
@@ -111,11 +113,11 @@ def why_backup_cannot_start(snapshot: Snapshot, subject: Subject) -> str:
     if isinstance(subject, Cluster):
         return ""
     primary = subject.home
-    if primary.node_id and is_lost(snapshot, subject):
+    if primary.node_id and is_primary_lost(snapshot, subject):
         return f"it {describe_loss(snapshot, subject)}"
-    if primary.conflict or awaited_node(snapshot) is not None:
+    if primary.conflict or node_yet_to_report_volumes(snapshot) is not None:
         return f"it may not have the newest contents; `{swarmctl('status')}` says more"
-    held = report_of(snapshot.nodes.get(primary.node_id), subject)
+    held = volume_report_of(snapshot.nodes.get(primary.node_id), subject)
     return "" if primary.node_id and held.generation >= primary.generation else "no container has used it yet"
 
 
@@ -123,7 +125,7 @@ def secret_id(snapshot: Snapshot, plan: BackupPlan) -> str:
     return (snapshot.table(kinds.SECRET).by_name(plan.secret) or Secret()).id
 
 
-def repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") -> BackupRepository:
+def backup_repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") -> BackupRepository:
     """The repository with the backups of `volume`, or of the swarm's state if `volume` is empty. Raises NotFound."""
     secret = snapshot.table(kinds.SECRET).by_name(plan.secret)
     if secret is None:
@@ -138,15 +140,15 @@ def protected_backups(status: BackupStatus, target: str) -> list[BackupSet]:
     return [BackupSet(at=at) for at in (progress.verified_at, progress.candidate_at) if at.seconds]
 
 
-def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
+def repository_for_next_backup(snapshot: Snapshot, subject: Subject) -> BackupRepository:
     """The repository for the next backup of a volume or of the swarm's state. Raises NotFound.
 
     While something reads backups, the retention policy removes none. restic's lock alone would not cover the time
     between two reads."""
-    found = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
+    found = backup_repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
     found.has_backups = subject.backup.stored_in == found.plan.target
     found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)
     found.kept_sets.extend(protected_backups(subject.backup, found.plan.target))
-    if are_backups_read(snapshot, found.volume):
+    if are_backups_being_restored(snapshot, found.volume):
         found.plan.keep_last = MAX_KEPT
     return found

@@ -18,11 +18,11 @@ from swarm.v1.types_pb2 import Volume
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.restores import is_half_restored
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.backups.dates import backed_up_at
-from orchestrator.core.volumes.backups.schedule import due_at, planned_at, why_backup_cannot_start
-from orchestrator.core.volumes.contents import candidates
-from orchestrator.core.volumes.homes import users_of
+from orchestrator.core.volumes.backups.dates import last_backup_at
+from orchestrator.core.volumes.backups.schedule import backup_due_at, scheduled_backup_at, why_backup_cannot_start
+from orchestrator.core.volumes.contents import known_contents
 from orchestrator.core.volumes.members import volumes_by_quorum
+from orchestrator.core.volumes.primary_nodes import services_using_volume
 from orchestrator.stacks.states import has_outcome
 
 RELEASE_WAIT = 600.0  # seconds for which a release delays backups; its data may fit neither it nor the one before
@@ -35,7 +35,7 @@ class BackupOwner(NamedTuple):
     is_stack: bool = False
 
 
-class DueSet(NamedTuple):
+class DueBackupSet(NamedTuple):
     """Volumes that should be backed up now, at one instant. `is_partial` if some volumes of their group are missing."""
 
     stack: str  # empty if the volumes belong to none
@@ -43,7 +43,7 @@ class DueSet(NamedTuple):
     is_partial: bool = False
 
 
-def owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
+def backup_owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
     """The stack, service or volume under whose name the volume is backed up together with others.
 
     The volume's stack label is trusted only if the volume's name begins with that stack's. Teams own names, but any
@@ -51,7 +51,7 @@ def owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
     name, stack = volume.spec.name, volume.spec.labels.get(STACK_LABEL)
     if stack and name.startswith(f"{stack}_"):
         return BackupOwner(stack, is_stack=True)
-    specs = [each.spec for each in users_of(snapshot, volume)]
+    specs = [each.spec for each in services_using_volume(snapshot, volume)]
     if stacks := sorted(filter(None, (spec.labels.get(STACK_LABEL) for spec in specs))):
         return BackupOwner(stacks[0], is_stack=True)
     return BackupOwner(min((spec.name for spec in specs), default=name))
@@ -61,7 +61,7 @@ def volumes_with_backups(snapshot: Snapshot, stack: str) -> list[Volume]:
     return [
         each
         for each in _volumes_with_backup_target(snapshot)
-        if owner_of(snapshot, each) == BackupOwner(stack, is_stack=True)
+        if backup_owner_of(snapshot, each) == BackupOwner(stack, is_stack=True)
     ]
 
 
@@ -76,7 +76,7 @@ def backup_groups(snapshot: Snapshot) -> Iterator[tuple[BackupOwner, list[Volume
             schedules |= dict.fromkeys(members, schedules[members[0]])
     for volume in _volumes_with_backup_target(snapshot):
         if _has_data(snapshot, volume) or not why_backup_cannot_start(snapshot, volume):
-            found[owner_of(snapshot, volume), schedules[volume.spec.name]].append(volume)
+            found[backup_owner_of(snapshot, volume), schedules[volume.spec.name]].append(volume)
     return ((owner, volumes) for (owner, _), volumes in found.items())
 
 
@@ -85,16 +85,16 @@ def last_complete_set_at(volumes: Sequence[Volume], now: float) -> float:
 
     For a single volume, any backup will do."""
     if len(volumes) == 1:
-        return backed_up_at(volumes[0].backup, now)
+        return last_backup_at(volumes[0].backup, now)
     date = max(set.intersection(*({each.at.seconds for each in volume.backup.sets} for volume in volumes)), default=0)
     if not is_ahead(date, now):
         return date
-    return min(backed_up_at(each.backup, now) if each.backup.contents_at.seconds == date else 0.0 for each in volumes)
+    return min(last_backup_at(each.backup, now) if each.backup.contents_at.seconds == date else 0.0 for each in volumes)
 
 
-def due_sets(snapshot: Snapshot, now: float) -> Iterator[DueSet]:
+def due_backup_sets(snapshot: Snapshot, now: float) -> Iterator[DueBackupSet]:
     """The sets of volumes whose backup is due. `now` is the wall-clock time."""
-    due = [each for each in _volumes_with_backup_target(snapshot) if due_at(snapshot, each) <= now]
+    due = [each for each in _volumes_with_backup_target(snapshot) if backup_due_at(snapshot, each) <= now]
     if not due and not any(map(_lacks_complete_backup_set, _volumes_with_backup_target(snapshot))):
         return
     for owner, volumes in backup_groups(snapshot):
@@ -108,16 +108,18 @@ def due_sets(snapshot: Snapshot, now: float) -> Iterator[DueSet]:
             and any(map(_lacks_complete_backup_set, able))
             and not any(each.backup.problem for each in able)
         )
-        if has_recovered or any(planned_at(snapshot, each) <= now for each in able):
-            yield DueSet(stack, able, is_partial)
+        if has_recovered or any(scheduled_backup_at(snapshot, each) <= now for each in able):
+            yield DueBackupSet(stack, able, is_partial)
         else:
-            yield from (DueSet(stack, [each], len(volumes) > 1) for each in able if due_at(snapshot, each) <= now)
+            yield from (
+                DueBackupSet(stack, [each], len(volumes) > 1) for each in able if backup_due_at(snapshot, each) <= now
+            )
 
 
 def _has_data(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether the volume has files. It may have some before it has a primary node, so the nodes' reports count too."""
     is_known = volume.home.filled or volume.backup.HasField("contents_at")
-    return is_known or any(not each.is_empty for each in candidates(snapshot, volume.spec.name))
+    return is_known or any(not each.is_empty for each in known_contents(snapshot, volume.spec.name))
 
 
 def _volumes_with_backup_target(snapshot: Snapshot) -> list[Volume]:

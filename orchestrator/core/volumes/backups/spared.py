@@ -11,7 +11,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.specs.storage.backups import read_back_of
 from swarm.v1.types_pb2 import BackupStatus, ReadBack
 
-from orchestrator.core.volumes.backups.read_back import PARTS, is_due, store_progress
+from orchestrator.core.volumes.backups.read_back import PARTS, is_verification_due, store_verification_progress
 
 
 def record_backup(status: BackupStatus, interval: float, now: float) -> None:
@@ -19,16 +19,18 @@ def record_backup(status: BackupStatus, interval: float, now: float) -> None:
 
     `interval` is 0 if backups are not verified. The retention policy then protects none."""
     progress = deepcopy(read_back_of(status, status.stored_in))
-    has_begun = progress.intact_parts or is_due(progress, interval, now)  # a part that is due may be under way
+    has_begun = progress.intact_parts or is_verification_due(
+        progress, interval, now
+    )  # a part that is due may be under way
     if not interval:
         _restart_verification(progress)
         progress.ClearField("verified_at")
     elif not (progress.HasField("candidate_at") and has_begun):
         progress.candidate_at.CopyFrom(Timestamp(seconds=status.contents_at.seconds))
-    store_progress(status, progress)
+    store_verification_progress(status, progress)
 
 
-def count_part(progress: ReadBack, before: ReadBack) -> None:
+def count_verified_part(progress: ReadBack, before: ReadBack) -> None:
     """Counts a part of the repository that was just read. After `PARTS` intact ones, the candidate backup is verified.
 
     `progress` has the part's result already. `before` is the progress when the reading began."""

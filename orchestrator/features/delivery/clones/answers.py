@@ -18,7 +18,7 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release
 
 from orchestrator.core.controllers.expectations import route_check
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.services.update_defaults import monitor_period
 from orchestrator.core.store import Snapshot
@@ -36,7 +36,7 @@ _GOOD, _CLIENT_ERROR, _SERVER_ERROR, _SILENT = 3, 4, 5, 6
 _IN_PRODUCTION = " in production"  # follows the route in a question to the original
 
 
-class RouteQuestion(NamedTuple):
+class RouteProbe(NamedTuple):
     """An HTTP request that a node sends to one of its tasks to check a route. The answer is stored under `route`."""
 
     route: str
@@ -55,7 +55,7 @@ class RouteVerdict(NamedTuple):
     task_id: str
 
 
-def routes_of(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[types.ServiceSpec, types.RouteCheck]]:
+def checkable_routes(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[types.ServiceSpec, types.RouteCheck]]:
     """Maps the host and path of each route that leads to tasks to its service's spec and its HTTP check.
 
     If two specs have the same route, the later one wins."""
@@ -71,35 +71,38 @@ def routes_of(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[types.Servi
 def _routes_to_check(snapshot: Snapshot, rehearsal: Release) -> Iterator[tuple[str, types.Service, types.RouteCheck]]:
     """Yields the routes of the version that has just started on the clone, each with the clone's service and its
     check."""
-    state, release = rehearsal.rehearsal, stages.awaited_release(snapshot, rehearsal)
+    state, release = rehearsal.rehearsal, stages.current_stage_release(snapshot, rehearsal)
     if state.stage not in stages.START_STAGES or not (has_served(release) and is_finished(release)):
         return
     new = stages.new_specs(snapshot, rehearsal)
     exempt = {spec.name for spec in new if spec.no_route_check}
     specs = new if state.stage == Rehearsal.STAGE_NEW else stages.previous_specs(snapshot, rehearsal)
-    for route, (spec, check) in routes_of(specs).items():
+    for route, (spec, check) in checkable_routes(specs).items():
         service = service_named(snapshot, own_name(state.copy, rehearsal.stack, spec.name))
         if service and spec.name not in exempt and mode_of(service).desired_task_count(snapshot, service):
             yield route, service, check
 
 
-def route_questions(snapshot: Snapshot, rehearsal: Release) -> Iterator[RouteQuestion]:
+def route_probes(snapshot: Snapshot, rehearsal: Release) -> Iterator[RouteProbe]:
     """Yields the HTTP requests, to the clone and to production, whose answers `judge_routes` needs now."""
-    originals = routes_of(each.spec for each in services_of(snapshot, rehearsal.stack))
+    originals = checkable_routes(each.spec for each in services_of(snapshot, rehearsal.stack))
     for route, service, check in _routes_to_check(snapshot, rehearsal):
         if route in originals and rehearsal.rehearsal.stage != Rehearsal.STAGE_ROLLBACK:
             spec, original_check = originals[route]
             if task := _serving_task(snapshot, spec.name):
-                yield RouteQuestion(route + _IN_PRODUCTION, task, original_check)
+                yield RouteProbe(route + _IN_PRODUCTION, task, original_check)
         if task := _serving_task(snapshot, service.spec.name):
-            yield RouteQuestion(route, task, check)
+            yield RouteProbe(route, task, check)
 
 
 def judge_routes(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int]) -> Iterator[RouteVerdict]:
     """Judges the answer of each route that the current stage checks.
 
-    `answers` has the HTTP status for each of the `route_questions`, or 0 if there was no answer."""
-    state, served_at = rehearsal.rehearsal, seconds_of(stages.awaited_release(snapshot, rehearsal).meta.updated_at)
+    `answers` has the HTTP status for each of the `route_probes`, or 0 if there was no answer."""
+    state, served_at = (
+        rehearsal.rehearsal,
+        seconds_of(stages.current_stage_release(snapshot, rehearsal).meta.updated_at),
+    )
     for route, service, _ in _routes_to_check(snapshot, rehearsal):
         status, production = answers.get(route, 0), answers.get(route + _IN_PRODUCTION, 0)
         before = state.answers.get(route, 0)
@@ -126,11 +129,11 @@ def judge_unready_services(snapshot: Snapshot, rehearsal: Release, now: float) -
     """Yields a verdict for each service of the clone that has not converged.
 
     A release judges only the services that it changes, but its migration may break the others."""
-    release = stages.awaited_release(snapshot, rehearsal)
+    release = stages.current_stage_release(snapshot, rehearsal)
     if rehearsal.rehearsal.stage not in stages.START_STAGES or not has_served(release):
         return
     for service in services_of(snapshot, release.stack):
-        progress = measure(snapshot, service, service.update_status, now)
+        progress = measure_rollout(snapshot, service, service.update_status, now)
         if not is_job(service.spec) and progress.outcome != OUTCOME_CONVERGED:
             timeout = (start_timeout(service.spec) or DEFAULT_START_TIMEOUT) + monitor_period(service.spec.update)
             text = progress.message or f"service {service.spec.name} does not stay up"
@@ -147,7 +150,7 @@ def _worst_allowed_rank(state: Rehearsal, production: int, before: int) -> int:
     return min(_status_rank(production), _status_rank(before), _SERVER_ERROR if is_excused else _CLIENT_ERROR)
 
 
-def record_answers(state: Rehearsal, judged: Iterable[RouteVerdict]) -> None:
+def record_route_statuses(state: Rehearsal, judged: Iterable[RouteVerdict]) -> None:
     """Records in `state` the HTTP status of each route before the update, and which of the failed routes succeed after the
     rollback.
 
@@ -156,11 +159,13 @@ def record_answers(state: Rehearsal, judged: Iterable[RouteVerdict]) -> None:
     if state.stage == Rehearsal.STAGE_PREVIOUS:
         state.answers.update(statuses)
     elif state.stage == Rehearsal.STAGE_ROLLBACK:
-        recovered = [route for route in broken_routes(state) if _status_rank(statuses.get(route, 0)) == _GOOD]
+        recovered = [
+            route for route in routes_broken_before_update(state) if _status_rank(statuses.get(route, 0)) == _GOOD
+        ]
         state.recovered_routes.extend(recovered)
 
 
-def broken_routes(state: Rehearsal) -> list[str]:
+def routes_broken_before_update(state: Rehearsal) -> list[str]:
     """Returns the routes that already failed on the clone before the update, and have not recovered.
 
     These routes cannot show whether a rollback works."""

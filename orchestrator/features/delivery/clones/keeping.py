@@ -30,16 +30,16 @@ from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, RouteCheck, VolumeSpec
 
 from orchestrator.core.objects.backups import volume_with_backups
-from orchestrator.core.queries.clones import is_filled
+from orchestrator.core.queries.clones import are_clone_volumes_filled
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.backups.schedule import repository
+from orchestrator.core.volumes.backups.schedule import backup_repository
 from orchestrator.features.delivery.clones import images, rehearsals, removal
-from orchestrator.features.delivery.clones.answers import route_questions
-from orchestrator.features.delivery.releases.carrying import NODE_RETRIES, ReleaseRunner
-from orchestrator.features.delivery.releases.history import Commits, end
+from orchestrator.features.delivery.clones.answers import route_probes
+from orchestrator.features.delivery.releases.history import Commits, end_release
+from orchestrator.features.delivery.releases.runner import NODE_RETRIES, ReleaseRunner
 from orchestrator.stacks.states import has_outcome
 
 log = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ type OnProgress = Callable[[node_pb2.CloneVolumesResponse], Awaitable[object]]
 type ChooseImages = Callable[[Iterable[node_pb2.ImageInfo]], Iterable[str]]  # returns names and ids
 
 
-class Nodes(Protocol):
+class CloneAgentCalls(Protocol):
     """The calls to agents that clones need. See `orchestrator.backups.clone_agents`."""
 
     async def clone(
@@ -76,7 +76,7 @@ class CloneKeeper:
     It writes through `runner`, so its transactions share one lock with those of releases and API calls."""
 
     runner: ReleaseRunner
-    nodes: Nodes
+    nodes: CloneAgentCalls
     conclude: rehearsals.Conclude
 
     async def run(self, supervisor: Supervisor) -> None:
@@ -91,9 +91,9 @@ class CloneKeeper:
             name = f"clones and expiry of stack {stack.spec.name}"
             if removal.is_due_for_removal(snapshot, stack, now):
                 yield ObjectJob(name, partial(self._run_step, stack.id, self._continue_removal), (stack.id, "remove"))
-            elif removal.why_abandoned(snapshot, stack, now):
+            elif removal.reason_to_abandon_clone(snapshot, stack, now):
                 yield ObjectJob(name, partial(self._run_step, stack.id, self._abandon_clone), (stack.id, "abandon"))
-            elif not is_filled(stack.copy) and not stack.copy.error:
+            elif not are_clone_volumes_filled(stack.copy) and not stack.copy.error:
                 yield ObjectJob(name, partial(self._run_step, stack.id, self._fill_volumes), (stack.id, "fill"))
                 ends = (silence_deadline(snapshot.nodes.get(each.node_id), now) for each in stack.copy.volumes)
                 if (at := earliest(ends)) is not None:  # then the clone is abandoned
@@ -126,7 +126,7 @@ class CloneKeeper:
         def begin(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
             if not rehearsals.is_scheduled_rehearsal_due(snapshot, stack, self._now()):
                 return []
-            return rehearsals.begin_scheduled(snapshot, stack, self._now(), self.runner.ids)
+            return rehearsals.begin_scheduled_rehearsal(snapshot, stack, self._now(), self.runner.ids)
 
         await self._change_stack(stack_id, begin)
 
@@ -135,21 +135,23 @@ class CloneKeeper:
             await self.runner.retry(partial(self._advance_rehearsal, id_), on=(Exception,))
         except Exception as error:
             log.exception("rehearsal %s cannot continue", id_)
-            await self.runner.write(partial(rehearsals.give_up, id_=id_, error=error))
+            await self.runner.write(partial(rehearsals.fail_stuck_rehearsal, id_=id_, error=error))
 
     async def _advance_rehearsal(self, id_: str) -> None:
         snapshot, answers = self._snapshot(), dict[str, int]()
         rehearsal = snapshot.releases.get(id_)
         if rehearsal is None or has_outcome(rehearsal):
             return
-        for route, task, check in route_questions(snapshot, rehearsal):
+        for route, task, check in route_probes(snapshot, rehearsal):
             answers[route] = await self.nodes.ask_route(snapshot.nodes[task.node_id], task.id, check)
 
         def advance(later: Snapshot) -> Commits:
             is_changed = later.releases.get(id_) != rehearsal
-            if is_changed or any(each.route not in answers for each in route_questions(later, rehearsal)):
+            if is_changed or any(each.route not in answers for each in route_probes(later, rehearsal)):
                 return []  # it has ended meanwhile, or the stage has served
-            return rehearsals.advance(later, rehearsal, answers, self._now(), self.runner.ids, conclude=self.conclude)
+            return rehearsals.advance_rehearsal(
+                later, rehearsal, answers, self._now(), self.runner.ids, conclude=self.conclude
+            )
 
         with acting_for(rehearsal.actor):
             await self.runner.write(advance)
@@ -162,7 +164,11 @@ class CloneKeeper:
         If one node fails, the retry starts again on all nodes."""
         snapshot = self._snapshot()
         stack = snapshot.table(kinds.STACK).get(stack_id)
-        if stack is None or is_filled(stack.copy) or removal.why_abandoned(snapshot, stack, self._now()):
+        if (
+            stack is None
+            or are_clone_volumes_filled(stack.copy)
+            or removal.reason_to_abandon_clone(snapshot, stack, self._now())
+        ):
             return
         nodes = [snapshot.nodes[id_] for id_ in sorted({each.node_id for each in stack.copy.volumes})]
 
@@ -247,7 +253,7 @@ class CloneKeeper:
 
     async def _abandon_clone(self, stack_id: str) -> None:
         def abandon(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
-            if (error := removal.why_abandoned(snapshot, stack, self._now())) is None:
+            if (error := removal.reason_to_abandon_clone(snapshot, stack, self._now())) is None:
                 return []
             log.warning("stack %s: %s", stack.spec.name, error)
             return _mark_clone_abandoned(snapshot, stack, error=error, now=self._now())
@@ -263,11 +269,11 @@ class CloneKeeper:
         def step(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
             if not removal.is_due_for_removal(snapshot, stack, self._now()):
                 return []  # a deployment has renewed it
-            if changes := removal.next_changes(snapshot, stack, self._now(), self.runner.ids):
+            if changes := removal.next_removal_changes(snapshot, stack, self._now(), self.runner.ids):
                 return [changes]
             return (
                 [removal.remove_volume_declarations(snapshot, stack)]
-                if removal.has_only_volumes(snapshot, stack)
+                if removal.has_only_volumes_left(snapshot, stack)
                 else []
             )
 
@@ -275,9 +281,9 @@ class CloneKeeper:
             return
         snapshot = self._snapshot()
         stack = snapshot.table(kinds.STACK).get(stack_id)
-        if stack is None or not removal.has_only_volumes(snapshot, stack):
+        if stack is None or not removal.has_only_volumes_left(snapshot, stack):
             return
-        if removal.next_changes(snapshot, stack, self._now(), self.runner.ids):
+        if removal.next_removal_changes(snapshot, stack, self._now(), self.runner.ids):
             return  # its last service has just gone
         ready = [node for node in snapshot.nodes if node.status.state == NODE_STATE_READY]
         # A node that fails or hangs must not keep the data on the others.
@@ -316,7 +322,7 @@ class CloneKeeper:
 
 
 def _backup_repository(snapshot: Snapshot, volume: stacks.StackCopy.Volume) -> BackupRepository:
-    return repository(snapshot, volume_with_backups(snapshot, volume.source).spec.backups, volume.source)
+    return backup_repository(snapshot, volume_with_backups(snapshot, volume.source).spec.backups, volume.source)
 
 
 def _next_expiry_or_schedule(stack: stacks.Stack, now: float) -> float | None:
@@ -335,7 +341,7 @@ def _add_report_lines(snapshot: Snapshot, stack: stacks.Stack, *lines: str) -> l
     reports = [each for each in reports if not has_outcome(each) and lines[0] not in each.steps[-1:]]
     for report in reports:
         report.steps.extend(lines)
-        if rehearsal is not None and is_filled(stack.copy):
+        if rehearsal is not None and are_clone_volumes_filled(stack.copy):
             report.steps.append(rehearsals.stage_title(rehearsal))
     return [Update(report) for report in reports]
 
@@ -367,5 +373,5 @@ def _mark_clone_abandoned(snapshot: Snapshot, stack: stacks.Stack, *, error: Swa
     changed.expires_at.CopyFrom(timestamp(now + KEPT_AFTER_FAILURE))
     releases = [copy_of(each) for each in snapshot.releases.named(stack.spec.name) if not has_outcome(each)]
     for release in releases:
-        end(release, stacks.RELEASE_STATE_FAILED, error)
+        end_release(release, stacks.RELEASE_STATE_FAILED, error)
     return [[Update(changed), *map(Update, releases)]]

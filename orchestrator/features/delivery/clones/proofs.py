@@ -16,7 +16,7 @@ from swarm.v1.stacks_pb2 import StackCopy
 from orchestrator.core.queries.roles import is_database
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.usage import tasks_using
+from orchestrator.core.volumes.usage import tasks_by_node_and_volume
 from orchestrator.features.delivery.releases.contents import service_named
 
 NOT_PROVED = "the backups are not proved"
@@ -59,11 +59,11 @@ def volumes_filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.
                 yield StackCopy.Volume(name=volume, node_id=task.node_id, is_filled=is_known)
 
 
-def check_volumes_used(snapshot: Snapshot, clone: StackCopy) -> None:
+def check_restored_volumes_used(snapshot: Snapshot, clone: StackCopy) -> None:
     """Raises FailedPrecondition if a volume was restored on one node, but all tasks that mount it run on other nodes.
 
     Those tasks have an empty volume, so they would not test the backup."""
-    used = tasks_using(snapshot)
+    used = tasks_by_node_and_volume(snapshot)
     for volume in clone.volumes:
         if (volume.node_id, volume.name) not in used and any(name == volume.name for _, name in used):
             place = snapshot.nodes.name_of(volume.node_id)

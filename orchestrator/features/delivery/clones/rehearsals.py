@@ -18,7 +18,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Rehearsal, Release
 
 from orchestrator.core.controllers.stall_reason import stall_reason
-from orchestrator.core.queries.clones import is_filled, stack_named
+from orchestrator.core.queries.clones import are_clone_volumes_filled, stack_named
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.standby import is_on_standby
@@ -27,16 +27,16 @@ from orchestrator.core.store.states import is_unplaceable, is_wanted
 from orchestrator.features.delivery.clones import proofs, removal, reports, stages
 from orchestrator.features.delivery.clones.answers import (
     RouteVerdict,
-    broken_routes,
     judge_routes,
     judge_unready_services,
-    record_answers,
+    record_route_statuses,
+    routes_broken_before_update,
 )
-from orchestrator.features.delivery.clones.volumes import check_unused_name, plan_volumes
+from orchestrator.features.delivery.clones.volumes import check_stack_name_unused, plan_clone_volumes
 from orchestrator.features.delivery.releases import beginning, candidates
-from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.beginning import SubmittedRelease
 from orchestrator.features.delivery.releases.contents import service_named
-from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end, merge_into_commits
+from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end_release, merge_into_commits
 from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.model import Stack
@@ -57,7 +57,9 @@ _ADVICE_FOR_SAME_STATUS = (
 )
 
 
-def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource) -> Submitted:
+def begin_rehearsal(
+    snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource
+) -> SubmittedRelease:
     """Creates the clone, and begins the first stage. `options` must have `rehearsal.spec`. Raises SwarmError."""
     history, made = (
         ReleaseHistory(snapshot, stack.name, ids),
@@ -76,7 +78,7 @@ def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float,
             f'the rehearsal needs a clone named "{name}", but that name and stack "{stack.name}" do not belong to the same '
             "team; rename the stack or the team"
         )
-    check_unused_name(snapshot, name)
+    check_stack_name_unused(snapshot, name)
     if not state.spec.leaves_data and (left := describe_data_left_behind(snapshot, stack, prune=bool(made.pruning))):
         raise DeadlineExceeded(f"{left[0]}; if you want that, deploy with --yes, or without a rehearsal")
     new = previous if state.is_scheduled else stack
@@ -86,11 +88,13 @@ def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float,
         source=stack.name, from_backups=state.spec.from_backups, egress=state.spec.egress, rehearsal_id=made.id
     )
     (first, _), (second, warnings) = (stages.adapt_for_clone(snapshot, each, name, clone) for each in (previous, new))
-    warnings += plan_volumes(snapshot, name, clone, [*first.services, *second.services], is_member=bool(made.team))
+    warnings += plan_clone_volumes(
+        snapshot, name, clone, [*first.services, *second.services], is_member=bool(made.team)
+    )
     if clone.from_backups:
         proofs.check_restorable(snapshot, clone, previous.services)
         if not state.is_scheduled:
-            trial = beginning.deploy(snapshot, stack, candidates.options_of(made), now, ids=ids)
+            trial = beginning.deploy(snapshot, stack, candidates.release_options_of(made), now, ids=ids)
             state.is_unchanged = not trial.is_new
         if any(spec.clone.restore.args for spec in previous.services):
             state.stage, clone.egress[:] = Rehearsal.STAGE_RESTORE, [ANYWHERE]
@@ -100,8 +104,8 @@ def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float,
         made.steps.append(stage_title(made))
     created = Create(stacks.Stack(id=ids(), spec=stacks.StackSpec(name=name), copy=clone))
     adopted = history.commits()
-    commits = stages.submit(snapshot.with_changes([*chain(*adopted), created]), made, now, ids).commits
-    return Submitted(
+    commits = stages.begin_stage_release(snapshot.with_changes([*chain(*adopted), created]), made, now, ids).commits
+    return SubmittedRelease(
         [*adopted, *merge_into_commits([created, *candidates.add_rehearsal_record(snapshot, made)], commits)], made
     )
 
@@ -113,9 +117,9 @@ def stage_title(rehearsal: Release) -> str:
 def describe_progress(snapshot: Snapshot, rehearsal: Release, now: float) -> str:
     """Returns a line that names the stage of a running rehearsal, and what that stage waits for."""
     name = rehearsal.rehearsal.copy
-    if not is_filled(stack_named(snapshot, name).copy):
+    if not are_clone_volumes_filled(stack_named(snapshot, name).copy):
         return "Filling the volumes of the clone"
-    for entry in stages.awaited_release(snapshot, rehearsal).services:
+    for entry in stages.current_stage_release(snapshot, rehearsal).services:
         if (service := snapshot.services.get(entry.id)) and (reason := stall_reason(snapshot, service, now)):
             return f"{stage_title(rehearsal)}: {reason}"
     return ": ".join(dict.fromkeys([stage_title(rehearsal), rehearsal.steps[-1].strip()]))
@@ -138,7 +142,7 @@ def next_scheduled_time(stack: stacks.Stack) -> float | None:
     return next_firing(stack.scheduled.cron, "", seconds_of(stack.scheduled.since)) if stack.scheduled.cron else None
 
 
-def begin_scheduled(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> Commits:
+def begin_scheduled_rehearsal(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> Commits:
     """Begins the scheduled rehearsal that tests the stack's backups. If it cannot begin, it is recorded as failed."""
     name, changed = stack.spec.name, copy_of(stack)
     changed.scheduled.since.CopyFrom(timestamp(now))
@@ -146,15 +150,15 @@ def begin_scheduled(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: Id
     state.is_scheduled = state.spec.only = state.spec.from_backups = True
     options = ReleaseOptions(team=stack.scheduled.team, rehearsal=state)
     try:
-        commits = begin(snapshot.with_changes([Update(changed)]), Stack(name), options, now, ids).commits
+        commits = begin_rehearsal(snapshot.with_changes([Update(changed)]), Stack(name), options, now, ids).commits
     except SwarmError as error:
         failed = candidates.new_rehearsal_record(snapshot, name, options, ids)
-        end(failed, stacks.RELEASE_STATE_FAILED, error)
+        end_release(failed, stacks.RELEASE_STATE_FAILED, error)
         commits = [candidates.add_rehearsal_record(snapshot, failed)]
     return merge_into_commits([Update(changed)], commits)
 
 
-def advance(
+def advance_rehearsal(
     snapshot: Snapshot, stored: Release, answers: Mapping[str, int], now: float, ids: IdSource, *, conclude: Conclude
 ) -> Commits:
     """Returns the transactions for the next step of a rehearsal, or none while the rehearsal has to wait.
@@ -169,15 +173,17 @@ def advance(
             return conclude(snapshot, rehearsal, now, ids)
     except SwarmError as error:
         commits = []
-        candidates.fail(rehearsal, error)
+        candidates.end_rehearsal_with_error(rehearsal, error)
     return merge_into_commits([Update(rehearsal)], commits) if rehearsal != stored else []
 
 
-def give_up(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
+def fail_stuck_rehearsal(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
     """Returns the transaction that fails a rehearsal, because each attempt at its next step raises `error`."""
     running = [copy_of(each) for each in snapshot.releases.running_rehearsals() if each.id == id_]
     for rehearsal in running:
-        candidates.fail(rehearsal, InternalError(f"the managers cannot continue the rehearsal: {error}"))
+        candidates.end_rehearsal_with_error(
+            rehearsal, InternalError(f"the managers cannot continue the rehearsal: {error}")
+        )
     return [list(map(Update, running))]
 
 
@@ -188,14 +194,14 @@ def _judge_current_stage(
     next.
 
     Raises SwarmError if the rehearsal has failed."""
-    state, release = rehearsal.rehearsal, stages.awaited_release(snapshot, rehearsal)
+    state, release = rehearsal.rehearsal, stages.current_stage_release(snapshot, rehearsal)
     volumes = stack_named(snapshot, state.copy).copy.volumes
     if not is_finished(release) or any(silence_deadline(snapshot.nodes.get(each.node_id), now) for each in volumes):
         return []  # a silent node says nothing about the release
     if state.stage == Rehearsal.STAGE_RESTORE and has_served(release):
         return _end_restore_stage(snapshot, rehearsal, now, ids)
     if state.stage == Rehearsal.STAGE_PREVIOUS and state.spec.from_backups:
-        proofs.check_volumes_used(snapshot, stack_named(snapshot, state.copy).copy)
+        proofs.check_restored_volumes_used(snapshot, stack_named(snapshot, state.copy).copy)
     judged = list(judge_routes(snapshot, rehearsal, answers))
     problems = [*(each for each in judged if each.is_wrong), *judge_unready_services(snapshot, rehearsal, now)]
     wrong = max(problems, key=lambda each: each.deadline, default=None)
@@ -203,7 +209,7 @@ def _judge_current_stage(
         if (line := f"  waiting, because {wrong.text}") not in rehearsal.steps[-MAX_REASONS:]:
             rehearsal.steps.append(line)
         return []
-    record_answers(state, judged)
+    record_route_statuses(state, judged)
     if has_served(release) and not wrong:
         lines = (*reports.passed_stage_lines(snapshot, rehearsal), *(each.text for each in judged))
         rehearsal.steps.extend(f"  {line}" for line in lines)
@@ -223,10 +229,10 @@ def _handle_failed_stage(snapshot: Snapshot, rehearsal: Release, wrong: RouteVer
         rehearsal.steps.append(f"  {reason}")
         state.failed_checks.extend(stages.failed_checks(snapshot, rehearsal))
         return
-    if state.stage == Rehearsal.STAGE_PREVIOUS and not stages.only_proves_backups(state):  # the new release may fix it
+    if state.stage == Rehearsal.STAGE_PREVIOUS and not stages.only_tests_backups(state):  # the new release may fix it
         rehearsal.warnings.append(f"release {state.previous} fails on the clone: {reason}")
         return
-    release = stages.awaited_release(snapshot, rehearsal)
+    release = stages.current_stage_release(snapshot, rehearsal)
     state.failed_task_id = wrong.task_id if wrong else _failed_task_id(snapshot, release)
     if wrong and wrong.route and state.stage == Rehearsal.STAGE_NEW:
         is_old = state.answers.get(wrong.route) == wrong.status
@@ -246,7 +252,7 @@ def _end_restore_stage(snapshot: Snapshot, rehearsal: Release, now: float, ids: 
     stack = copy_of(stack_named(snapshot, state.copy))
     stack.copy.egress[:] = state.spec.egress
     stack.copy.volumes.extend(proofs.volumes_filled_by_jobs(snapshot, state.copy))
-    if not is_filled(stack.copy):
+    if not are_clone_volumes_filled(stack.copy):
         return []
     rehearsal.steps.extend(f"  {line}" for line in reports.passed_stage_lines(snapshot, rehearsal))
     commits = _begin_next_stage(snapshot.with_changes([Update(stack)]), rehearsal, now, ids)
@@ -260,10 +266,10 @@ def _begin_next_stage(snapshot: Snapshot, rehearsal: Release, now: float, ids: I
     if stage := stages.next_stage(snapshot, rehearsal):
         state.stage = stage
         rehearsal.steps.append(stage_title(rehearsal))
-        begun = stages.submit(snapshot, rehearsal, now, ids)
+        begun = stages.begin_stage_release(snapshot, rehearsal, now, ids)
         state.awaited = begun.release.number
         return begun.commits
-    if state.stage in stages.ROLLBACK_STAGES and not broken_routes(state):
+    if state.stage in stages.ROLLBACK_STAGES and not routes_broken_before_update(state):
         state.way_back = Rehearsal.WAY_BACK_WORKS
     rehearsal.state = stacks.RELEASE_STATE_SERVED
     return []
@@ -275,7 +281,7 @@ def _check_can_continue(snapshot: Snapshot, rehearsal: Release, now: float) -> N
     state, clone = rehearsal.rehearsal, stack_named(snapshot, rehearsal.rehearsal.copy)
     if clone.copy.error:
         raise Unavailable(clone.copy.error)
-    if clone.removing or not stages.awaited_release(snapshot, rehearsal).id:
+    if clone.removing or not stages.current_stage_release(snapshot, rehearsal).id:
         raise Conflict(f"another command removed stack {state.copy}")
     if not stages.previous_release(snapshot, rehearsal).id:
         raise Conflict(f"stack {rehearsal.stack} no longer keeps release {state.previous}")

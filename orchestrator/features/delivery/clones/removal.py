@@ -17,14 +17,14 @@ from swarm.specs.templates import in_slot
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, VolumeSpec
 
-from orchestrator.core.queries.clones import is_filled, node_short_of_disk
+from orchestrator.core.queries.clones import are_clone_volumes_filled, node_short_of_disk
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.features.delivery.clones.images import next_image_removals
 from orchestrator.features.delivery.releases.contents import current_objects
-from orchestrator.features.delivery.releases.draft import Draft
+from orchestrator.features.delivery.releases.draft import DraftTransaction
 from orchestrator.features.delivery.releases.history import forget_releases
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import removals
@@ -43,7 +43,7 @@ def is_node_lost(node: Node | None, now: float) -> bool:
     return node is None or (node.status.state == NODE_STATE_DOWN and not silence_deadline(node, now))
 
 
-def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmError | None:
+def reason_to_abandon_clone(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmError | None:
     """Returns the error for which a clone must be removed early, or None.
 
     Either a node was lost before the clone's data was copied, or production needs the disk space."""
@@ -51,7 +51,7 @@ def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmE
     if not clone.source or clone.error:
         return None
     for node_id in sorted({volume.node_id for volume in clone.volumes}):
-        if is_node_lost(snapshot.nodes.get(node_id), now) and not is_filled(clone):
+        if is_node_lost(snapshot.nodes.get(node_id), now) and not are_clone_volumes_filled(clone):
             name = snapshot.nodes.name_of(node_id)
             return FailedPrecondition(f'the volumes of {clone.source} were not copied: node "{name}" is down')
     if delays_cleanup(snapshot.cluster) or (node := node_short_of_disk(snapshot, stack)) is None:
@@ -61,7 +61,7 @@ def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmE
     )
 
 
-def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> list[Change]:
+def next_removal_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> list[Change]:
     """The next transaction of a stack's removal.
 
     Empty while tasks stop, and once only the volumes and images on the nodes are left. Raises InUse."""
@@ -71,12 +71,12 @@ def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSou
         marked.removing = True
         marked.volumes.extend(_owned_volume_names(snapshot, stack))
         return [Update(marked), *forget_releases(snapshot, name)]
-    draft = Draft(snapshot, stacks.Release(), now, ids)
+    draft = DraftTransaction(snapshot, stacks.Release(), now, ids)
     draft.prune(Stack(name))
-    return draft.changes or (next_image_removals(snapshot, stack) if has_only_volumes(snapshot, stack) else [])
+    return draft.changes or (next_image_removals(snapshot, stack) if has_only_volumes_left(snapshot, stack) else [])
 
 
-def has_only_volumes(snapshot: Snapshot, stack: stacks.Stack) -> bool:
+def has_only_volumes_left(snapshot: Snapshot, stack: stacks.Stack) -> bool:
     """Whether the stack is being removed, and its services, networks, secrets and configs are gone."""
     return stack.removing and not removals(Stack(stack.spec.name), current_objects(snapshot))
 

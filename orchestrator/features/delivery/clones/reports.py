@@ -25,7 +25,7 @@ def failure_reason(snapshot: Snapshot, rehearsal: Release) -> str:
         for name, task in stages.failed_checks(snapshot, rehearsal).items():
             if task.status.error:
                 return f"the check of {name} failed: {task.status.error}"
-    return stages.awaited_release(snapshot, rehearsal).error
+    return stages.current_stage_release(snapshot, rehearsal).error
 
 
 def passed_stage_lines(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
@@ -39,7 +39,9 @@ def passed_stage_lines(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
             yield f"the checks of {', '.join(names)} have passed" if len(names) > 1 else "the check has passed"
         return
     own = {own_name(state.copy, rehearsal.stack, spec.name) for spec in stages.new_specs(snapshot, rehearsal)}
-    changed = own & {entry.name for entry in stages.awaited_release(snapshot, rehearsal).services if entry.decides}
+    changed = own & {
+        entry.name for entry in stages.current_stage_release(snapshot, rehearsal).services if entry.decides
+    }
     for job in services_of(snapshot, state.copy):
         if state.stage == Rehearsal.STAGE_ROLLBACK or job.spec.name not in changed:
             continue
@@ -58,13 +60,13 @@ def not_tried_lines(snapshot: Snapshot, rehearsal: Release) -> list[str]:
 def _untried_parts(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
     """Yields each part of the release that the rehearsal has not tried, in the form "what: why"."""
     state, specs = rehearsal.rehearsal, stages.new_specs(snapshot, rehearsal)
-    if not stages.checks_of(state.spec):
+    if not stages.check_commands(state.spec):
         yield "the data and other pages: add a check to x-release"
     yield from _untried_services(rehearsal.stack, specs)
     if (clone := stack_named(snapshot, state.copy).copy).from_backups:
         for source in sorted({each for spec in specs for each in proofs.unrestored_data(clone, spec)}):
             yield f"a restore of {source}: it has no backups"
-    for route, (spec, _) in answers.routes_of(specs).items():
+    for route, (spec, _) in answers.checkable_routes(specs).items():
         if spec.no_route_check:
             yield f"{route}: x-route-check is off"
     yield from _untried_parts_of_rollback(state)
@@ -83,7 +85,10 @@ def _untried_services(stack: str, specs: Iterable[ServiceSpec]) -> Iterator[str]
 
 def _untried_parts_of_rollback(state: Rehearsal) -> Iterator[str]:
     if state.stage in stages.ROLLBACK_STAGES:
-        for each in (*answers.broken_routes(state), *(f"the check of {name}" for name in state.failed_checks)):
+        for each in (
+            *answers.routes_broken_before_update(state),
+            *(f"the check of {name}" for name in state.failed_checks),
+        ):
             yield f"{each} after a rollback: it failed before the update"
-    elif not stages.only_proves_backups(state):
+    elif not stages.only_tests_backups(state):
         yield f"a rollback: release {state.previous} failed before the update"

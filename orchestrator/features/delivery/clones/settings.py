@@ -28,12 +28,12 @@ from orchestrator.core.queries.team_rules import team_limits_for
 from orchestrator.core.store import Change, Snapshot, copy_of, kinds
 from orchestrator.core.store.states import is_serving
 from orchestrator.features.delivery.clones import images
-from orchestrator.features.delivery.clones.volumes import check_unused_name, plan_volumes
+from orchestrator.features.delivery.clones.volumes import check_stack_name_unused, plan_clone_volumes
 from orchestrator.features.delivery.releases import recipes
 from orchestrator.features.delivery.releases.contents import current_objects
-from orchestrator.features.delivery.releases.history import ReleaseHistory, stack_changes
+from orchestrator.features.delivery.releases.history import ReleaseHistory, changes_to_save_stack
 from orchestrator.features.delivery.releases.options import ReleaseOptions
-from orchestrator.features.delivery.releases.policy import rehearsal_spec, set_schedule
+from orchestrator.features.delivery.releases.policy import rehearsal_spec, schedule_backup_test
 from orchestrator.stacks.isolation import isolated, own_name, project_path
 from orchestrator.stacks.model import Stack
 from orchestrator.validation.rehearsals import ANYWHERE, check_backups, check_destinations, check_schedule, check_size
@@ -43,7 +43,7 @@ def prepare_stack(snapshot: Snapshot, request: DeployStackRequest, stack: Stack)
     """Checks the deployment's options.
 
     Returns the stack to deploy, isolated if it is a clone, and warnings. Raises SwarmError."""
-    _check_options(snapshot, with_policy(snapshot, request), stack)
+    _check_options(snapshot, with_policy_defaults(snapshot, request), stack)
     stored = stack_named(snapshot, stack.name)
     clone = stored.copy if stored.HasField("copy") else request.copy
     if clone.source:
@@ -55,7 +55,7 @@ def prepare_stack(snapshot: Snapshot, request: DeployStackRequest, stack: Stack)
     return stack, []
 
 
-def with_policy(snapshot: Snapshot, request: DeployStackRequest) -> DeployStackRequest:
+def with_policy_defaults(snapshot: Snapshot, request: DeployStackRequest) -> DeployStackRequest:
     """Returns a copy of the request in which the release policy (`x-release`) supplies the options that no flag sets.
 
     The policy comes from the deployed files, or else from the stored stack."""
@@ -76,7 +76,7 @@ def with_policy(snapshot: Snapshot, request: DeployStackRequest) -> DeployStackR
     return options
 
 
-def is_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
+def is_stack_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
     """Whether the stack has services and one of its releases has succeeded, or clients reach one of its tasks.
 
     A stack whose first releases failed is not in use, unless a service with a route or published port has a serving
@@ -99,11 +99,11 @@ def store_stack_settings(
     _check_options(snapshot, request, stack)
     name, stored = stack.name, stack_named(snapshot, stack.name)
     new = copy_of(stored)
-    recipes.record_recipes(snapshot, new, request.recipes, stack.services)
+    recipes.record_build_inputs(snapshot, new, request.recipes, stack.services)
     if request.HasField("copy") and not stored.HasField("copy"):
         asked = request.copy
         new.copy.CopyFrom(stacks.StackCopy(source=asked.source, from_backups=asked.from_backups, egress=asked.egress))
-        warnings = plan_volumes(snapshot, name, new.copy, stack.services, is_member=bool(options.team))
+        warnings = plan_clone_volumes(snapshot, name, new.copy, stack.services, is_member=bool(options.team))
         options = replace(options, warnings=[*options.warnings, *warnings])
     elif request.HasField("copy"):
         line = f"Stack {name} exists already, so its data is not copied again; for fresh data, remove the stack first"
@@ -116,10 +116,10 @@ def store_stack_settings(
     if request.HasField("scheduled") and new.policy.prove_backups:
         new.policy.prove_backups = ""  # until the files are deployed without the flag
     if request.scheduled.cron:
-        set_schedule(new, request.scheduled, options.team, now)
+        schedule_backup_test(new, request.scheduled, options.team, now)
     elif request.HasField("scheduled"):
         new.ClearField("scheduled")
-    return stack_changes(snapshot, name, new, ids), options
+    return changes_to_save_stack(snapshot, name, new, ids), options
 
 
 def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> None:
@@ -134,7 +134,7 @@ def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack
         if seconds_of(request.expires) <= 0:
             raise InvalidArgument("--expires must be more than 0")
         if not (stored.HasField("expires_at") or stored.HasField("copy")):
-            check_unused_name(snapshot, name)
+            check_stack_name_unused(snapshot, name)
     _check_rehearsal_options(snapshot, request, stack)
 
 
@@ -171,7 +171,7 @@ def _check_clone_options(snapshot: Snapshot, name: str, clone: stacks.StackCopy,
         return
     if not clone.source or not services_of(snapshot, clone.source):
         raise NotFound(f'--data-from: nothing found in stack "{clone.source[:80]}"; `swarmctl stack ls` lists them')
-    check_unused_name(snapshot, name)
+    check_stack_name_unused(snapshot, name)
 
 
 def _check_egress(snapshot: Snapshot, name: str, destinations: Sequence[str]) -> None:

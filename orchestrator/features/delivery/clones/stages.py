@@ -30,15 +30,15 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.states import is_unplaceable, is_wanted
-from orchestrator.core.teams.authors import check_author
+from orchestrator.core.teams.authors import check_author_may_run_job
 from orchestrator.features.delivery.releases import beginning
-from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.beginning import SubmittedRelease
 from orchestrator.features.delivery.releases.contents import (
     by_name,
     capture_stack,
     current_objects,
     service_named,
-    stack_of,
+    stack_of_release,
 )
 from orchestrator.features.delivery.releases.history import ReleaseHistory
 from orchestrator.features.delivery.releases.options import ReleaseOptions
@@ -62,7 +62,7 @@ TITLES = {  # in their order
 }
 
 
-def only_proves_backups(state: Rehearsal) -> bool:
+def only_tests_backups(state: Rehearsal) -> bool:
     """Whether the rehearsal only tests that the backups can be restored, and so tries no update or rollback."""
     return state.is_scheduled or state.is_unchanged
 
@@ -76,7 +76,7 @@ def next_stage(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
     first = _release_with_number(snapshot, state.copy, state.first or 1)
     has_worked = has_ever_served(first) and has_served(previous_release(snapshot, rehearsal))
     for stage in order[order.index(state.stage) + 1 :]:
-        if only_proves_backups(state) and stage not in (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_CHECK):
+        if only_tests_backups(state) and stage not in (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_CHECK):
             continue
         if stage in (Rehearsal.STAGE_PREVIOUS_CHECK, *ROLLBACK_STAGES) and not has_worked:
             continue
@@ -85,7 +85,7 @@ def next_stage(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
     return None
 
 
-def checks_of(spec: stacks.RehearsalSpec) -> dict[str, list[str]]:
+def check_commands(spec: stacks.RehearsalSpec) -> dict[str, list[str]]:
     """Returns the command of each check, by the short name of its service. `--rehearse-check` replaces those of the
     files."""
     if spec.check_service:
@@ -95,7 +95,7 @@ def checks_of(spec: stacks.RehearsalSpec) -> dict[str, list[str]]:
 
 def stage_commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict[str, list[str]]:
     """The restore commands or checks of a stage, by the short names of their services."""
-    state, checks = rehearsal.rehearsal, checks_of(rehearsal.rehearsal.spec)
+    state, checks = rehearsal.rehearsal, check_commands(rehearsal.rehearsal.spec)
     previous = {spec.name.removeprefix(f"{rehearsal.stack}_"): spec for spec in previous_specs(snapshot, rehearsal)}
     if stage == Rehearsal.STAGE_RESTORE:
         return {name: list(spec.clone.restore.args) for name, spec in previous.items() if spec.clone.restore.args}
@@ -103,7 +103,7 @@ def stage_commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict
         return checks
     if stage == Rehearsal.STAGE_PREVIOUS_CHECK:
         earlier = (each.rehearsal for each in snapshot.releases.rehearsals_of(rehearsal.stack))
-        if any(each.released_as == state.previous and checks_of(each.spec) == checks for each in earlier):
+        if any(each.released_as == state.previous and check_commands(each.spec) == checks for each in earlier):
             return {}  # the previous release has passed these checks
     return {name: command for name, command in checks.items() if name in previous and name not in state.failed_checks}
 
@@ -112,7 +112,7 @@ def failed_checks(snapshot: Snapshot, rehearsal: Release) -> dict[str, types.Tas
     """Returns the services whose checks have not completed in the current stage, each with the task of its check."""
     return {
         service: task
-        for service in checks_of(rehearsal.rehearsal.spec)
+        for service in check_commands(rehearsal.rehearsal.spec)
         if (job := service_named(snapshot, _job_name(rehearsal, service)))
         for task in snapshot.tasks.of_service(job.id)
         if task.status.state != types.TASK_STATE_COMPLETE
@@ -126,7 +126,7 @@ def _job_name(rehearsal: Release, service: str) -> str:
     return name if len(name) <= MAX_NAME else f"{state.copy}_{crc32(name.encode()):x}"
 
 
-def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Submitted:
+def begin_stage_release(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> SubmittedRelease:
     """Begins the clone's release for the current stage. Raises SwarmError."""
     state, clone = rehearsal.rehearsal, stack_named(snapshot, rehearsal.rehearsal.copy).copy
     options = ReleaseOptions(commit=rehearsal.commit, team=rehearsal.team, actor=rehearsal.actor)
@@ -141,7 +141,7 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
         options = replace(options, logins=logins)
         return beginning.deploy(snapshot, Stack(state.copy, services=jobs), options, now, ids=ids)
     if state.stage == Rehearsal.STAGE_NEW:
-        original, options = stack_of(snapshot, rehearsal), replace(options, pruning=rehearsal.pruning)
+        original, options = stack_of_release(snapshot, rehearsal), replace(options, pruning=rehearsal.pruning)
     else:
         original = ReleaseHistory(snapshot, rehearsal.stack, ids).known_good_stack_of(
             previous_release(snapshot, rehearsal)
@@ -219,7 +219,7 @@ def _command_jobs(
         job.task.container.args[:] = arguments_for(job.task.container, command)
         for check in state.spec.checks:
             if check.service == service and state.stage in CHECKS:
-                check_author(snapshot, rehearsal, check, job)
+                check_author_may_run_job(snapshot, rehearsal, check, job)
         logins += _registry_logins(snapshot, rehearsal, original, job.name)
         jobs.append(job)
     return jobs, logins
@@ -232,7 +232,7 @@ def _registry_logins(snapshot: Snapshot, rehearsal: Release, original: str, name
     return [stacks.ReleaseLogin(service=name, login=login) for login in (*(stored.logins if stored else ()), *given)]
 
 
-def awaited_release(snapshot: Snapshot, rehearsal: Release) -> Release:
+def current_stage_release(snapshot: Snapshot, rehearsal: Release) -> Release:
     """Returns the clone's release for the current stage. Empty if it is gone."""
     return _release_with_number(snapshot, rehearsal.rehearsal.copy, rehearsal.rehearsal.awaited)
 

@@ -25,13 +25,13 @@ from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.tables import node_name, reported_volumes
-from orchestrator.core.volumes.usage import holders_of, services_using
+from orchestrator.core.volumes.usage import nodes_with_current_files, service_names_by_volume
 from orchestrator.features.delivery.releases.contents import current_objects
 from orchestrator.stacks.isolation import own_name, project_path
 from orchestrator.stacks.model import KINDS
 
 
-def check_unused_name(snapshot: Snapshot, name: str) -> None:
+def check_stack_name_unused(snapshot: Snapshot, name: str) -> None:
     """Raises AlreadyExists if any object or release already belongs to a stack with this name.
 
     Removing a clone or an expired stack removes all objects named `NAME_…`, so it would take those with it."""
@@ -42,7 +42,10 @@ def check_unused_name(snapshot: Snapshot, name: str) -> None:
         for each in current.objects(kind)
         if each.spec.name.startswith(f"{name}_") or each.spec.labels.get(STACK_LABEL) == name
     ]
-    volumes = {*services_using(snapshot), *(each for node in snapshot.nodes for each in reported_volumes(node))}
+    volumes = {
+        *service_names_by_volume(snapshot),
+        *(each for node in snapshot.nodes for each in reported_volumes(node)),
+    }
     taken += (f"volume {each}" for each in sorted(volumes) if each.startswith(f"{name}_"))
     if taken or snapshot.releases.named(name):
         raise AlreadyExists(
@@ -51,7 +54,7 @@ def check_unused_name(snapshot: Snapshot, name: str) -> None:
         )
 
 
-def plan_volumes(
+def plan_clone_volumes(
     snapshot: Snapshot, name: str, clone: StackCopy, specs: Sequence[types.ServiceSpec], *, is_member: bool
 ) -> list[str]:
     """Adds the volumes that the clone's `specs` mount to `clone`. Returns warnings. Raises SwarmError."""
@@ -118,7 +121,9 @@ def _original_volumes(
     `originals` has the original's services, keyed by their names in the clone."""
     own, names = partial(own_name, name, clone.source), {service.spec.name for service in originals.values()}
     sources = {
-        own(each): each for each, users in services_using(snapshot).items() if users & names and "{{" not in each
+        own(each): each
+        for each, users in service_names_by_volume(snapshot).items()
+        if users & names and "{{" not in each
     }
     for service_name, service in originals.items():
         clone_specs = [spec for spec in specs if spec.name == service_name]
@@ -183,7 +188,7 @@ def _nodes_to_copy_on(snapshot: Snapshot, volume: str, mounting: Sequence[types.
 
     Several nodes may each have their own volume of this name. The clone then needs no more of them than it has tasks."""
     nodes = sorted(
-        holders_of(snapshot, volume),
+        nodes_with_current_files(snapshot, volume),
         key=lambda node: (any(_reasons_node_cannot_run_clone(snapshot, node, mounting)), node.id),
     )
     tasks = Counter[str]()
@@ -200,7 +205,7 @@ def _nodes_to_restore_on(snapshot: Snapshot, volume: str, mounting: Sequence[typ
     declared = snapshot.table(kinds.VOLUME).by_name(volume)
     if declared is None or not declared.spec.backups.target:
         return []
-    nodes = [*holders_of(snapshot, volume), *sorted(snapshot.nodes, key=lambda node: node.id)]
+    nodes = [*nodes_with_current_files(snapshot, volume), *sorted(snapshot.nodes, key=lambda node: node.id)]
     return [
         next((node for node in nodes if not any(_reasons_node_cannot_run_clone(snapshot, node, mounting))), nodes[0])
     ]

@@ -4,6 +4,6 @@ A release is a numbered state of a whole stack. It has *served* once all its tas
 period.
 
 `beginning` adds a release, and `progression` takes it to its outcome. They decide from a snapshot and return
-transactions, so a new leader needs nothing from the old one. Only `carrying` does I/O. `stacks.states` has the states,
+transactions, so a new leader needs nothing from the old one. Only `runner` does I/O. `stacks.states` has the states,
 and `options` has what a caller asks of a release.
 """

@@ -19,15 +19,15 @@ from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.features.delivery.releases.contents import (
     capture_stack,
     current_objects,
-    differences,
+    differing_objects,
     service_named,
-    stack_of,
+    stack_of_release,
 )
-from orchestrator.features.delivery.releases.draft import Draft, StillHeld
+from orchestrator.features.delivery.releases.draft import DraftTransaction, ResourceStillHeld
 from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory
-from orchestrator.features.delivery.releases.hooks import helm_event_of, replaces_tasks, with_hooks
+from orchestrator.features.delivery.releases.hooks import helm_event_of, replaces_tasks, with_ordered_hooks
 from orchestrator.features.delivery.releases.options import ReleaseOptions
-from orchestrator.features.delivery.releases.rollbacks import return_to
+from orchestrator.features.delivery.releases.rollbacks import add_requested_rollback
 from orchestrator.features.delivery.releases.scope import services_changed_by
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.hooks import keep_order
@@ -37,7 +37,7 @@ from orchestrator.stacks.plan import Remove, plan
 from orchestrator.stacks.states import has_failed
 
 
-class Submitted(NamedTuple):
+class SubmittedRelease(NamedTuple):
     """The result of a deployment or rollback: the transactions to commit, and the release to show to the caller.
 
     If nothing changes, `is_new` is false. `release` then is the stack's last release, with this call's report lines and
@@ -48,7 +48,7 @@ class Submitted(NamedTuple):
     is_new: bool = True
 
 
-def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource) -> Submitted:
+def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource) -> SubmittedRelease:
     """Begins a release of `stack`, which has valid specs with pinned images. Raises SwarmError."""
     history = ReleaseHistory(snapshot, stack.name, ids)
     history.record_manual_changes(now)
@@ -62,10 +62,10 @@ def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float
         shown = trial.draft.release
         shown.stack, shown.number, shown.state = stack.name, history.last.number, history.last.state
         shown.pruning = history.last.pruning
-        return Submitted(history.commits(trial.draft.changes), shown, is_new=False)
+        return SubmittedRelease(history.commits(trial.draft.changes), shown, is_new=False)
     release = history.add(options.new_release(), stack)
     release.source = stacks.RELEASE_SOURCE_DEPLOY
-    return Submitted(history.commits(), release)
+    return SubmittedRelease(history.commits(), release)
 
 
 def roll_back(
@@ -76,22 +76,22 @@ def roll_back(
     *,
     dry_run: bool = False,
     empty: Collection[str] = (),
-) -> Submitted:
+) -> SubmittedRelease:
     """Begins a rollback to the release `target`.
 
     A dry run only returns the report lines and warnings. Raises SwarmError."""
-    snapshot, release = history.snapshot, return_to(history, target, options, empty)
-    trial = _dry_run_release(snapshot, stack_of(history.snapshot, release), release, now, history.ids)
+    snapshot, release = history.snapshot, add_requested_rollback(history, target, options, empty)
+    trial = _dry_run_release(snapshot, stack_of_release(history.snapshot, release), release, now, history.ids)
     if not dry_run:
-        return Submitted(history.commits(), release)
+        return SubmittedRelease(history.commits(), release)
     shown = trial.draft.release
     if not trial.is_whole:
         shown.steps.append("Continuing when the old tasks have stopped")
     shown.steps.extend(f"Removing {step.kind} {step.stored.spec.name}" for step in trial.pruned)
-    return Submitted([], shown)
+    return SubmittedRelease([], shown)
 
 
-def check_size(snapshot: Snapshot, stack: Stack) -> None:
+def check_stack_size(snapshot: Snapshot, stack: Stack) -> None:
     """Checks that the stack is not too large for a release. Raises ResourceExhausted."""
     if problem := size_problem(stack, current_objects(snapshot)):
         raise ResourceExhausted(problem)
@@ -116,11 +116,11 @@ def _with_hooks(history: ReleaseHistory, stack: Stack, options: ReleaseOptions, 
     trial = _dry_run_release(snapshot, same, options.new_release(), now, history.ids)
     if trial.is_whole and not any(replaces_tasks(snapshot, trial.draft.snapshot, spec.name) for spec in stack.services):
         return same
-    return with_hooks(stack, helm_event_of(snapshot, history.name, history.releases))
+    return with_ordered_hooks(stack, helm_event_of(snapshot, history.name, history.releases))
 
 
 class _DryRun(NamedTuple):
-    draft: Draft
+    draft: DraftTransaction
     pruned: Sequence[Remove]
     is_whole: bool  # false if a step has to wait for old tasks
 
@@ -131,9 +131,9 @@ def _dry_run_release(snapshot: Snapshot, stack: Stack, release: Release, now: fl
     planned = plan(stack, current_objects(snapshot), prune=bool(release.pruning))
     closing = "Nothing was rolled back." if release.source else NOTHING_DEPLOYED
     refuse(planned.refusals, closing)
-    draft = Draft(snapshot, copy_of(release), now, ids, is_trial=True)
+    draft = DraftTransaction(snapshot, copy_of(release), now, ids, is_trial=True)
     try:
-        with suppress(StillHeld):
+        with suppress(ResourceStillHeld):
             draft.run(planned.steps)
             return _DryRun(draft, planned.pruned, is_whole=True)
     except SwarmError as error:
@@ -149,7 +149,7 @@ def _check_volumes_of_replicas(snapshot: Snapshot, stack: Stack, trial: _DryRun)
         refuse([error], NOTHING_DEPLOYED)
 
 
-def _repeats_last_release(history: ReleaseHistory, trial: Draft, stack: Stack) -> bool:
+def _repeats_last_release(history: ReleaseHistory, trial: DraftTransaction, stack: Stack) -> bool:
     """Whether the deployment would change nothing and the last release has not failed, so that no new release is needed."""
     last = history.last
     if has_failed(last) or last.state == stacks.RELEASE_STATE_PENDING:
@@ -159,4 +159,8 @@ def _repeats_last_release(history: ReleaseHistory, trial: Draft, stack: Stack) -
         return False  # its client would wait for the release of another
     before, after = (capture_stack(each, history.name) for each in (trial.base, trial.snapshot))
     has_same_volumes = current_objects(trial.base).volumes == current_objects(trial.snapshot).volumes
-    return has_same_volumes and before == after and not any(differences(stack_of(history.snapshot, last), after))
+    return (
+        has_same_volumes
+        and before == after
+        and not any(differing_objects(stack_of_release(history.snapshot, last), after))
+    )

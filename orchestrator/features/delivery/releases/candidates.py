@@ -10,7 +10,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.store import Change, Create, Remove, Snapshot, kinds
-from orchestrator.features.delivery.releases.history import end
+from orchestrator.features.delivery.releases.history import end_release
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.states import has_outcome, is_waiting, shrink
 
@@ -36,7 +36,7 @@ def add_rehearsal_record(snapshot: Snapshot, rehearsal: Release) -> list[Change]
     ]
 
 
-def options_of(rehearsal: Release) -> ReleaseOptions:
+def release_options_of(rehearsal: Release) -> ReleaseOptions:
     """Returns the options for the real release that follows the rehearsal, as the user gave them."""
     return ReleaseOptions(
         commit=rehearsal.commit,
@@ -50,9 +50,9 @@ def options_of(rehearsal: Release) -> ReleaseOptions:
     )
 
 
-def fail(rehearsal: Release, error: SwarmError) -> None:
+def end_rehearsal_with_error(rehearsal: Release, error: SwarmError) -> None:
     """Ends the rehearsal as failed, or as superseded for a Conflict. Only its report is kept, without the deployment's
     files."""
     is_superseded = isinstance(error, Conflict)
-    end(rehearsal, stacks.RELEASE_STATE_SUPERSEDED if is_superseded else stacks.RELEASE_STATE_FAILED, error)
+    end_release(rehearsal, stacks.RELEASE_STATE_SUPERSEDED if is_superseded else stacks.RELEASE_STATE_FAILED, error)
     shrink(rehearsal)

@@ -71,11 +71,11 @@ def load_stack(snapshot: Snapshot, name: str, contents: StackContents) -> Stack:
     return from_contents(name, contents, load)
 
 
-def stack_of(snapshot: Snapshot, release: Release) -> Stack:
+def stack_of_release(snapshot: Snapshot, release: Release) -> Stack:
     return load_stack(snapshot, release.stack, release.contents)
 
 
-def differences(old: Stack, new: Stack, *, ignored: Collection[str] = ()) -> Iterator[str]:
+def differing_objects(old: Stack, new: Stack, *, ignored: Collection[str] = ()) -> Iterator[str]:
     """Yields the names of the objects that differ between two stacks, for example `web`, `+secret key` or `-config old`.
 
     `ignored` has the names of services to leave out."""
@@ -90,15 +90,15 @@ def differences(old: Stack, new: Stack, *, ignored: Collection[str] = ()) -> Ite
                 yield sign + ("" if kind == "service" else f"{kind} ") + name.removeprefix(f"{new.name}_")
 
 
-def drift(released: Stack, current: Stack) -> Iterator[str]:
+def objects_changed_since_release(released: Stack, current: Stack) -> Iterator[str]:
     """Yields the names of the objects that were changed since the release. Forced restarts are ignored."""
     released, current = deepcopy(released), deepcopy(current)
     for spec in (*released.services, *current.services):
         spec.task.force_update = 0
-    return differences(released, current)
+    return differing_objects(released, current)
 
 
-def source_drift(snapshot: Snapshot, source: Source) -> Iterator[str]:
+def objects_changed_since_last_push(snapshot: Snapshot, source: Source) -> Iterator[str]:
     """Yields the names of the objects that differ from the last successfully deployed commit of the stack's Git repository.
 
     An object is reported even if a later release, such as a manual deployment, has changed it."""
@@ -108,11 +108,11 @@ def source_drift(snapshot: Snapshot, source: Source) -> Iterator[str]:
     ]
     if not served:
         return
-    released, current = stack_of(snapshot, served[-1]), capture_stack(snapshot, source.spec.name)
+    released, current = stack_of_release(snapshot, served[-1]), capture_stack(snapshot, source.spec.name)
     if source.spec.images.release:
         for spec in (*released.services, *current.services):
             spec.task.container.image_digest = ""
-    yield from drift(released, current)
+    yield from objects_changed_since_release(released, current)
 
 
 def by_name(stack: Stack, kind: Kind) -> Mapping[str, Any]:

@@ -15,7 +15,7 @@ from orchestrator.core.services.crashes import last_crash
 from orchestrator.core.services.verdicts import has_crashed
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
-from orchestrator.features.delivery.releases.history import ReleaseHistory, end
+from orchestrator.features.delivery.releases.history import ReleaseHistory, end_release
 from orchestrator.features.delivery.releases.scope import services_changed_by
 from orchestrator.stacks.states import FIRST_MINUTES, has_served
 
@@ -28,7 +28,7 @@ def is_watched_for_crashes(snapshot: Snapshot, release: stacks.Release, now: flo
     return has_served(release) and is_young and any(_services_still_on_release(snapshot, release))
 
 
-def reassess(history: ReleaseHistory, release: stacks.Release, now: float) -> None:
+def update_state_from_crashes(history: ReleaseHistory, release: stacks.Release, now: float) -> None:
     snapshot = history.snapshot
     for entry, service in _services_still_on_release(snapshot, release):
         crash = last_crash(snapshot, service, now)
@@ -45,7 +45,7 @@ def reassess(history: ReleaseHistory, release: stacks.Release, now: float) -> No
                 changed = history.edit(release)
                 changed.is_crashing, changed.failed_service = True, entry.name
                 error = DeadlineExceeded(f"service {entry.name} keeps crashing: {crash.status.error}")
-                end(changed, stacks.RELEASE_STATE_FAILED, error)
+                end_release(changed, stacks.RELEASE_STATE_FAILED, error)
                 return
 
 

@@ -13,28 +13,28 @@ from swarm.specs.storage.writers import common_data, is_same_program, written_da
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release, ReleasedService
 
-from orchestrator.core.controllers.runs import running_task
+from orchestrator.core.controllers.runs import active_job_task
 from orchestrator.core.queries.roles import role_of
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
 from orchestrator.core.services.databases import (
     downgrade_warning,
-    has_been_ready,
-    has_only_added_since,
-    is_other_version,
+    has_current_revision_been_ready,
+    has_only_added_files_since,
     last_writing_revision,
     may_be_database,
     may_convert_data,
-    may_have_written,
+    may_have_changed_data,
     removed_databases,
     rollback_endangers_data,
+    runs_other_version_on_same_data,
 )
 from orchestrator.core.services.revisions import requires_new_tasks
-from orchestrator.core.services.rollbacks import restored_spec
-from orchestrator.core.services.verdicts import last_served_revision_id
+from orchestrator.core.services.rollbacks import spec_after_rollback
+from orchestrator.core.services.verdicts import last_successful_revision_id
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_confirmed_stopped, is_healthy, is_live, is_unplaceable
-from orchestrator.features.delivery.releases.scope import keep_objects
+from orchestrator.features.delivery.releases.scope import protect_used_objects
 from orchestrator.stacks.model import Stack
 
 
@@ -44,7 +44,7 @@ def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Coll
     A job is interrupted if it is replaced or pruned, or if a service that it depends on or any database of the stack is
     replaced. `pruned` has the names of the services to remove."""
     services = services_of(before, stack)
-    jobs = [service for service in services if running_task(before, service) is not None]
+    jobs = [service for service in services if active_job_task(before, service) is not None]
     if not jobs:
         return []
     replaced = [service for service in services if _replaces_tasks_of(before, after, service)]
@@ -67,7 +67,7 @@ def _replaces_tasks_of(before: Snapshot, after: Snapshot, old: types.Service) ->
     )
 
 
-def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.ServiceSpec) -> tuple[str, str] | None:
+def find_previous_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.ServiceSpec) -> tuple[str, str] | None:
     """Finds another service of the stack whose old task may still write to data that the spec `new` begins to write.
 
     Returns the names of that service and of the volume or path, or None. The service's current spec no longer writes
@@ -97,7 +97,7 @@ def spec_that_last_opened_data(snapshot: Snapshot, service: types.Service) -> ty
     if is_automatic_rollback(service) and role_of(snapshot, service).is_undeclared:
         return service.spec  # its failure action has allowed that version to return
     revision = last_writing_revision(snapshot, service) or snapshot.revisions.get(
-        last_served_revision_id(snapshot, service)
+        last_successful_revision_id(snapshot, service)
     )
     return None if revision is None else revision.spec
 
@@ -139,7 +139,7 @@ def _services_released_with(snapshot: Snapshot, stack: str, name: str) -> set[st
     return {other for names in releases if name in names for other in names}
 
 
-def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
+def is_database_update_starting(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
     """Whether a new version of a database is still starting, and `stack` would replace it with another version.
 
     A rollback must then wait, because the new version may be converting the data. `is_late` means that the release has
@@ -148,11 +148,15 @@ def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
         if service.waiting or service.stopped or is_paused(service) or not _is_database(snapshot, service):
             continue
         heir = _find_data_successor(snapshot, stack, service.spec)
-        if heir is None or not is_other_version(heir, service.spec) or has_been_ready(snapshot, service):
+        if (
+            heir is None
+            or not runs_other_version_on_same_data(heir, service.spec)
+            or has_current_revision_been_ready(snapshot, service)
+        ):
             continue
         tasks = list(filter(is_live, snapshot.tasks.of_service(service.id)))
         own = [task for task in tasks if task.revision_id == service.revision_id]
-        is_starting = any(may_have_written(task) and not is_healthy(task) for task in own)
+        is_starting = any(may_have_changed_data(task) and not is_healthy(task) for task in own)
         if is_starting or (tasks and not is_late and not any(map(is_unplaceable, own))):
             return True
     return False
@@ -164,8 +168,8 @@ def keep_database_versions(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
     An older version may be unable to read that data. Returns a warning for each such database, by service name."""
     warnings = {}
     for spec, opened in _database_downgrades(snapshot, stack):
-        spec.CopyFrom(with_version(spec, opened))
-        keep_objects(snapshot, stack, spec)
+        spec.CopyFrom(with_task_spec_of(spec, opened))
+        protect_used_objects(snapshot, stack, spec)
         warnings[spec.name] = (
             f"{spec.name} keeps its new version ({opened.task.container.image}), because that may have converted its data;\n"
             "  to return to the old one anyway, deploy files that name it"
@@ -173,7 +177,7 @@ def keep_database_versions(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
     return warnings
 
 
-def with_version(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.ServiceSpec:
+def with_task_spec_of(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.ServiceSpec:
     """Returns a copy of `spec` with the task spec of `opened`.
 
     The copy keeps the networks of `spec`, so a renamed database is reached under its old name again."""
@@ -192,12 +196,18 @@ def fallback_spec(snapshot: Snapshot, rollback: Release, entry: ReleasedService)
     if service.update_status.state == types.UPDATE_STATE_PAUSED:
         return None  # the update of another command has failed, and not the rollback
     if worked := snapshot.revisions.get(entry.worked_revision_id):
-        stays = rollback_endangers_data(snapshot, service, worked.spec) and has_been_ready(snapshot, service)
-        return None if stays else restored_spec(snapshot, service, worked)[0]
+        stays = rollback_endangers_data(snapshot, service, worked.spec) and has_current_revision_been_ready(
+            snapshot, service
+        )
+        return None if stays else spec_after_rollback(snapshot, service, worked)[0]
     for opened in rollback.opened:  # the rollback has renamed it
         is_heir = _find_data_successor(snapshot, Stack(rollback.stack, services=[service.spec]), opened) is not None
-        if is_heir and is_other_version(service.spec, opened) and not has_been_ready(snapshot, service):
-            return with_version(service.spec, opened)
+        if (
+            is_heir
+            and runs_other_version_on_same_data(service.spec, opened)
+            and not has_current_revision_been_ready(snapshot, service)
+        ):
+            return with_task_spec_of(service.spec, opened)
     return None
 
 
@@ -216,7 +226,9 @@ def _database_downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[typ
     for opened, service in (*running, *removed):
         if opened and (heir := _find_data_successor(snapshot, stack, opened)) and heir.name not in seen:
             seen.add(heir.name)
-            if is_other_version(heir, opened) and not (service and _has_only_added_files(snapshot, service, heir)):
+            if runs_other_version_on_same_data(heir, opened) and not (
+                service and _has_only_added_files(snapshot, service, heir)
+            ):
                 yield heir, opened
 
 
@@ -225,5 +237,7 @@ def _has_only_added_files(snapshot: Snapshot, service: types.Service, earlier: t
 
     False for a service that is known to be a database or an application. Also false if no task has run, because then
     nothing shows what happened to the data."""
-    has_run = any(map(may_have_written, snapshot.tasks.of_service(service.id)))
-    return has_run and role_of(snapshot, service).is_undeclared and has_only_added_since(snapshot, service, earlier)
+    has_run = any(map(may_have_changed_data, snapshot.tasks.of_service(service.id)))
+    return (
+        has_run and role_of(snapshot, service).is_undeclared and has_only_added_files_since(snapshot, service, earlier)
+    )

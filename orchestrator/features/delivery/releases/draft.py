@@ -24,25 +24,25 @@ from swarm.v1.control_pb2 import UpdateObjectRequest
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release, ReleasedService
 
 from orchestrator.core.controllers.modes.stopped import with_stopped
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.objects import networks, plain
 from orchestrator.core.objects.logins import with_service_login
 from orchestrator.core.services import changes as services
 from orchestrator.core.services.closed_paths import describe_closed_paths
-from orchestrator.core.services.edits import with_edits
-from orchestrator.core.services.gate import Admitted, check_transaction
-from orchestrator.core.services.splits import split_warnings
-from orchestrator.core.services.verdicts import is_stuck_in_paused_update, last_served_revision_id
+from orchestrator.core.services.edits import with_edits_recorded
+from orchestrator.core.services.gate import AdmittedChanges, check_transaction
+from orchestrator.core.services.splits import split_volume_warnings
+from orchestrator.core.services.verdicts import is_stuck_in_paused_update, last_successful_revision_id
 from orchestrator.core.store import Change, Create, Key, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.core.store.changes import key_of_change, to_action
 from orchestrator.core.store.hidden import values_at
-from orchestrator.core.volumes.anonymous import written_path
+from orchestrator.core.volumes.anonymous import path_with_inherited_data
 from orchestrator.features.delivery.releases.contents import current_objects, service_named
-from orchestrator.features.delivery.releases.data import former_writer, spec_that_last_opened_data
+from orchestrator.features.delivery.releases.data import find_previous_writer, spec_that_last_opened_data
 from orchestrator.features.delivery.releases.history import TRANSACTION_BYTES, TRANSACTION_CHANGES
 from orchestrator.features.delivery.releases.hooks import helm_event_of, skip_hook_unless_due
-from orchestrator.features.delivery.releases.outcomes import is_broken
-from orchestrator.features.delivery.releases.reverting import as_rollback
+from orchestrator.features.delivery.releases.outcomes import is_service_broken
+from orchestrator.features.delivery.releases.reverting import convert_update_to_rollback
 from orchestrator.stacks import plan
 from orchestrator.stacks.execution import execute, remove_objects, service_removals
 from orchestrator.stacks.model import Stack
@@ -52,12 +52,12 @@ class TransactionFull(Exception):
     """Raised if a step does not fit into the draft's transaction. The step needs a transaction of its own."""
 
 
-class StillHeld(InUse):
+class ResourceStillHeld(InUse):
     """Raised if old tasks still hold a network or a volume, or the allocator still holds a port. The step may work soon."""
 
 
 @dataclass
-class Draft:
+class DraftTransaction:
     """Applies the steps of a release to a copy of the state, and collects their changes as one transaction.
 
     It records the report lines, warnings and services of the steps in `release`. The images of services must be pinned
@@ -83,7 +83,7 @@ class Draft:
         try:
             self._apply_steps(steps)
         finally:
-            self._warn(split_warnings(self.snapshot, self._written))
+            self._warn(split_volume_warnings(self.snapshot, self._written))
             self._check_transaction()
 
     def prune(self, stack: Stack) -> None:
@@ -128,7 +128,7 @@ class Draft:
                 lines = list(execute(self, [step]))
             except (AlreadyExists, InUse) as error:
                 if step.kind == "service" or isinstance(step, plan.Remove):
-                    raise StillHeld(str(error)) from error
+                    raise ResourceStillHeld(str(error)) from error
                 raise
             if not (isinstance(step, plan.Update) and step.kind == "service" and step.spec.name in reported):
                 self.release.steps.extend(lines)
@@ -173,7 +173,7 @@ class Draft:
         if step.kind == "service":
             service = self.snapshot.services[step.stored.id]
             opened = spec_that_last_opened_data(self.snapshot, service)
-            if path := written_path(self.snapshot, service):
+            if path := path_with_inherited_data(self.snapshot, service):
                 back = swarmctl("stack rollback {}", self.release.stack)
                 self._warn(
                     [f"the data of {service.spec.name} at {path} is deleted in seven days; to get it back: {back}"]
@@ -200,18 +200,18 @@ class Draft:
 
     def _write_service(self, step: plan.Create | plan.Update) -> bool:
         spec, snapshot = deepcopy(step.spec), self.snapshot
-        for kind, reference in kinds.references(spec.task):
+        for kind, reference in kinds.references_in_task_spec(spec.task):
             if snapshot.get(kind, reference.id) is None:
                 reference.id = ""  # the version is gone, and an earlier step has restored its content
         old = service_named(snapshot, spec.name) or types.Service()
         spec.maintenance = old.spec.maintenance  # only users switch it
-        if not self.is_trial and (held := former_writer(snapshot, old.spec, spec)):
+        if not self.is_trial and (held := find_previous_writer(snapshot, old.spec, spec)):
             raise InUse(
                 f'service "{spec.name}" cannot write to {held[1]} while a task of service "{held[0]}" may still do so'
             )
         changes, warnings = self._create_or_update_service(old, spec, take_routes=bool(step.taken))
         if self.release.restores:
-            changes = as_rollback(snapshot, spec.name, changes, self.release, self.now, ids=self.ids)
+            changes = convert_update_to_rollback(snapshot, spec.name, changes, self.release, self.now, ids=self.ids)
         elif is_hook(spec):
             stack = spec.labels[STACK_LABEL]
             event = helm_event_of(snapshot, stack, snapshot.releases.of_stack(stack))
@@ -223,14 +223,16 @@ class Draft:
             if each.service == spec.name:
                 changes = with_service_login(snapshot, changes, old.id, each.login)
         if not self.is_trial and self.release.source != RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
-            changes = with_edits(snapshot, changes, self.release.actor.user, self.release.number)
+            changes = with_edits_recorded(snapshot, changes, self.release.actor.user, self.release.number)
         self._add_changes(changes)
         (new,) = self.snapshot.services.named(spec.name)
         self._written.append(new)
         self._record_service_in_release(old, new, warnings)
         return new.spec != old.spec
 
-    def _create_or_update_service(self, old: types.Service, spec: types.ServiceSpec, *, take_routes: bool) -> Admitted:
+    def _create_or_update_service(
+        self, old: types.Service, spec: types.ServiceSpec, *, take_routes: bool
+    ) -> AdmittedChanges:
         if not old.id:
             return services.create_service(self.snapshot, spec, ids=self.ids, take_routes=take_routes, in_release=True)
         if old.update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED and old.spec.mode != spec.mode:
@@ -263,7 +265,7 @@ class Draft:
         entry.routes_changed |= bool(old.id) and new.spec.routes != old.spec.routes
         if self.release.restores and old.id and new.revision_id != old.revision_id and self._can_fall_back_to(old):
             is_update = new.update_status.state == types.UPDATE_STATE_UPDATING  # it keeps an unfinished change
-            entry.worked_revision_id = last_served_revision_id(self.snapshot, old) if is_update else old.revision_id
+            entry.worked_revision_id = last_successful_revision_id(self.snapshot, old) if is_update else old.revision_id
         if is_still_paused:
             warnings = [
                 *warnings,
@@ -285,8 +287,8 @@ class Draft:
         return {key for revision in self.base.revisions for key in kinds.keys_used_by(revision.spec)}
 
     @cached_property
-    def _task_counts(self) -> TaskCounts:
-        return TaskCounts(self.base)
+    def _task_counts(self) -> TaskCounter:
+        return TaskCounter(self.base)
 
     def _can_fall_back_to(self, old: types.Service) -> bool:
         """Whether the service may return to its version `old` if this rollback breaks it.
@@ -295,7 +297,9 @@ class Draft:
         failed = self.base.releases.failed_release_undone_by(self.release) or Release()
         if failed.restores or failed.failed_service == old.spec.name or is_job(old.spec):
             return False
-        return UNFINISHED_DEPLOY not in old.spec.task.placement.constraints and not is_broken(self.base, old, self.now)
+        return UNFINISHED_DEPLOY not in old.spec.task.placement.constraints and not is_service_broken(
+            self.base, old, self.now
+        )
 
     def _add_changes(self, changes: list[Change]) -> None:
         """Adds the changes to the draft. Raises TransactionFull if they need a transaction of their own."""

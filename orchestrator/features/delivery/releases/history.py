@@ -21,8 +21,8 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.services.rollbacks import restored_spec
-from orchestrator.core.services.verdicts import last_served_revision_id
+from orchestrator.core.services.rollbacks import spec_after_rollback
+from orchestrator.core.services.verdicts import last_successful_revision_id
 from orchestrator.core.store import (
     Change,
     Create,
@@ -36,14 +36,14 @@ from orchestrator.core.store import (
     merge_changes,
 )
 from orchestrator.core.store.changes import key_of_change, split_changes
-from orchestrator.features.delivery.releases.contents import capture_stack, differences, stack_of
+from orchestrator.features.delivery.releases.contents import capture_stack, differing_objects, stack_of_release
 from orchestrator.features.delivery.releases.outcomes import is_converged_and_stable
 from orchestrator.features.delivery.releases.scope import (
     describe_release,
-    keep_objects,
+    protect_used_objects,
     services_changed_by,
+    services_in_later_releases,
     services_named_by,
-    services_taken_over,
 )
 from orchestrator.stacks.messages import as_contents
 from orchestrator.stacks.model import Stack
@@ -121,7 +121,7 @@ class ReleaseHistory:
 
         A release's contents describe the whole stack, including services that other releases were updating at the time.
         Each of those services gets the last spec that succeeded instead, unless this release deployed it too."""
-        stack = stack_of(self.snapshot, release)
+        stack = stack_of_release(self.snapshot, release)
         earlier = [each for each in self.releases if each.number < release.number]
         served = list(filter(has_served, earlier))
         tried = {name for each in earlier for name in services_changed_by(each)} - _services_tested_by(release)
@@ -132,7 +132,7 @@ class ReleaseHistory:
             stack.services.remove(spec)
             if good := next((each for each in source.contents.services if each.name == spec.name), None):
                 stack.services.append(deepcopy(good))
-                keep_objects(self.snapshot, stack, good)
+                protect_used_objects(self.snapshot, stack, good)
         return stack
 
     def add(self, release: Release, stack: Stack) -> Release:
@@ -145,11 +145,11 @@ class ReleaseHistory:
         touched = {spec.name for spec in stack.services}
         is_whole = release.pruning and release.source != stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
         for other in self.unfinished:
-            own = services_changed_by(other) - services_taken_over(other, self.releases).keys()
+            own = services_changed_by(other) - services_in_later_releases(other, self.releases).keys()
             if is_whole or (own and own <= touched):
                 self.edit(other).ClearField("pruning")
                 if not has_outcome(other):
-                    end(
+                    end_release(
                         self.edit(other),
                         stacks.RELEASE_STATE_SUPERSEDED,
                         Conflict(f"{describe_release(release)} began"),
@@ -165,7 +165,7 @@ class ReleaseHistory:
         self.set_contents(release, stack)
         release.state = stacks.RELEASE_STATE_UPDATING
         others = {spec.name for spec in stack.services} - _services_tested_by(release)
-        release.changes[:] = differences(self.last_successful_stack(), stack, ignored=others)
+        release.changes[:] = differing_objects(self.last_successful_stack(), stack, ignored=others)
         release.ClearField("logins")
 
     def record_manual_changes(self, now: float) -> None:
@@ -184,7 +184,7 @@ class ReleaseHistory:
         ):
             return
         stack = capture_stack(self.snapshot.with_changes(self._revert_unproven_updates(services)), self.name)
-        if (stack.services or self.successful_releases) and any(differences(self.last_successful_stack(), stack)):
+        if (stack.services or self.successful_releases) and any(differing_objects(self.last_successful_stack(), stack)):
             release = self.add(Release(source=stacks.RELEASE_SOURCE_ADOPTED), stack)
             self.mark_objects_written(release, stack)
             release.state = stacks.RELEASE_STATE_SERVED
@@ -205,7 +205,7 @@ class ReleaseHistory:
             kept += self._releases_needed_by_backups()
         stack = copy_of(stack_named(self.snapshot, self.name))
         stack.last_release = self.last.number if self.releases else 0  # the first request may wait for approval
-        records = stack_changes(self.snapshot, self.name, stack, self.ids)
+        records = changes_to_save_stack(self.snapshot, self.name, stack, self.ids)
         for release in self.releases:
             if any(release is each for each in kept):
                 records += changes_to_save(self.snapshot.releases.get(release.id), release)
@@ -242,14 +242,14 @@ class ReleaseHistory:
         for service in services:
             if service.revision_id in released:
                 continue
-            revision = self.snapshot.revisions.get(last_served_revision_id(self.snapshot, service))
+            revision = self.snapshot.revisions.get(last_successful_revision_id(self.snapshot, service))
             if (
                 revision
                 and revision.id != service.revision_id
                 and not self.snapshot.describe_missing_object(revision.spec.task)
             ):
                 earlier = copy_of(service)
-                earlier.spec.CopyFrom(restored_spec(self.snapshot, service, revision)[0])
+                earlier.spec.CopyFrom(spec_after_rollback(self.snapshot, service, revision)[0])
                 yield Update(earlier)
 
     def set_contents(self, release: Release, stack: Stack) -> None:
@@ -273,7 +273,7 @@ class ReleaseHistory:
             release.images.add(name=name, digest=digest, in_swarm=in_swarm)
 
 
-def end(release: Release, state: stacks.ReleaseState.ValueType, error: SwarmError) -> None:
+def end_release(release: Release, state: stacks.ReleaseState.ValueType, error: SwarmError) -> None:
     """Gives the release its final state and error. It then prunes nothing, and its registry logins are deleted."""
     release.state, release.error, release.error_kind = state, str(error)[:MAX_ERROR], error.kind
     release.ClearField("pruning")
@@ -291,7 +291,7 @@ def changes_to_save(stored: Any, obj: Any) -> list[Change]:
     return [Create(obj)] if stored is None else [] if obj is stored or obj == stored else [Update(obj)]
 
 
-def stack_changes(snapshot: Snapshot, name: str, stack: stacks.Stack, ids: IdSource) -> list[Change]:
+def changes_to_save_stack(snapshot: Snapshot, name: str, stack: stacks.Stack, ids: IdSource) -> list[Change]:
     """Returns the changes that store `stack`, an edited copy of the stack's record.
 
     The record is created when it first has something to store."""
@@ -338,7 +338,7 @@ def forget_stack(snapshot: Snapshot, name: str) -> list[Change]:
     return changes
 
 
-def reap(snapshot: Snapshot, now: float) -> Decision:
+def remove_unused_files_and_stacks(snapshot: Snapshot, now: float) -> Decision:
     """Removes the stored secret and config files that no release uses, after `STAGED_FILE_LIFETIME`.
 
     Also removes the records of stacks whose objects are all gone, as after `docker stack rm`."""

@@ -42,7 +42,7 @@ def replaces_tasks(before: Snapshot, after: Snapshot, name: str) -> bool:
     )
 
 
-def with_hooks(stack: Stack, event: str) -> Stack:
+def with_ordered_hooks(stack: Stack, event: str) -> Stack:
     """Returns a copy of `stack` in which the hooks of the event are ordered.
 
     The hooks of an upgrade run even if they have not changed."""

@@ -16,16 +16,16 @@ from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import FileSpec, Service, ServiceSpec
 
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.services.edits import MAX_NAMED, commands_since, describe_edit, settings_of
+from orchestrator.core.services.edits import MAX_NAMED, describe_edit, edits_by_commands_since, settings_changed_by
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.delivery.releases.contents import by_name, capture_stack
-from orchestrator.features.delivery.releases.scope import keep_objects
+from orchestrator.features.delivery.releases.scope import protect_used_objects
 from orchestrator.stacks.model import Kind, Stack
 
 _FILES: tuple[Kind, ...] = ("secret", "config")
 
 
-def keep_edits_index(release: Release) -> int:
+def index_after_which_edits_stay(release: Release) -> int:
     """Returns the index in the Raft log after which the release does not overwrite the changes of other commands."""
     return release.keeps_edits_since or release.meta.created_index or maxsize  # a trial is not stored yet
 
@@ -42,7 +42,7 @@ class LaterEdits:
     _services: list[Service] = field(init=False)
 
     def __post_init__(self) -> None:
-        self._since, self._wanted = keep_edits_index(self.release), by_name(self.stack, "service")
+        self._since, self._wanted = index_after_which_edits_stay(self.release), by_name(self.stack, "service")
         services = services_of(self.snapshot, self.stack.name)
         self._services = [each for each in services if each.spec.name in self._wanted and self._edited_settings(each)]
         self._running = capture_stack(self.snapshot, self.stack.name) if self._services else Stack(self.stack.name)
@@ -59,7 +59,7 @@ class LaterEdits:
             return self.stack
         made = self._with_edited_settings_from(self._running, self.stack)
         for service in self._services:
-            keep_objects(self.snapshot, made, by_name(made, "service")[service.spec.name])
+            protect_used_objects(self.snapshot, made, by_name(made, "service")[service.spec.name])
         return made
 
     def stack_without_edits(self, written: Stack) -> Stack:
@@ -69,7 +69,7 @@ class LaterEdits:
     def warnings(self) -> Iterator[str]:
         for service in self._services:
             differing = changed_settings(self._wanted[service.spec.name], self._specs[service.spec.name]) - {RESTART}
-            for edit in commands_since(service, self._since):
+            for edit in edits_by_commands_since(service, self._since):
                 if settings := differing.intersection(edit.settings):
                     yield f"{describe_edit(edit, settings, service)} meanwhile, and release {self.release.number} keeps that"
         if names := [spec.name for _, spec in self._replaced_secrets_and_configs()]:
@@ -85,7 +85,7 @@ class LaterEdits:
             wanted, running = _without_stored_ids(self._wanted[name]), _without_stored_ids(self._specs[name])
             earlier = _without_stored_ids(by_name(before, "service").get(name, wanted))
             own = (changed_settings(earlier, wanted) & changed_settings(wanted, running)) - {RESTART}
-            for edit in commands_since(service, self._since):
+            for edit in edits_by_commands_since(service, self._since):
                 if settings := own.intersection(edit.settings):
                     return describe_edit(edit, settings, service)
         for kind, spec in self._replaced_secrets_and_configs():
@@ -94,12 +94,12 @@ class LaterEdits:
         return ""
 
     def _edited_settings(self, service: Service) -> set[str]:
-        return settings_of(commands_since(service, self._since))
+        return settings_changed_by(edits_by_commands_since(service, self._since))
 
     def _replaced_secrets_and_configs(self) -> Iterator[tuple[Kind, FileSpec]]:
         """Yields the release's secrets and configs for which a later command has given a service newer content."""
         edited = [with_settings(ServiceSpec(), each.spec, self._edited_settings(each)) for each in self._services]
-        used = {(kind.name, each.name) for spec in edited for kind, each in kinds.references(spec.task)}
+        used = {(kind.name, each.name) for spec in edited for kind, each in kinds.references_in_task_spec(spec.task)}
         used |= {("secret", each.name) for spec in edited for each in route_secrets(spec.routes)}
         for kind in _FILES:
             for spec in self.stack.specs(kind):
@@ -125,6 +125,6 @@ def _without_stored_ids(spec: ServiceSpec) -> ServiceSpec:
     made = deepcopy(spec)
     for mount in made.task.container.mounts:
         mount.ClearField("declared")
-    for used in (*(each for _, each in kinds.references(made.task)), *route_secrets(made.routes)):
+    for used in (*(each for _, each in kinds.references_in_task_spec(made.task)), *route_secrets(made.routes)):
         used.id = ""
     return made

@@ -14,11 +14,11 @@ from orchestrator.core.queries.roles import is_cache_mount, may_keep_data, role_
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.emptying import (
-    Replacement,
-    had_files,
-    mounts_left_by_change,
-    mounts_left_by_deployment,
-    replacements,
+    VolumeReplacement,
+    find_volume_replacements,
+    mounts_dropped_by_change,
+    mounts_dropped_by_deployment,
+    old_volume_had_files,
     replacements_losing_files,
 )
 from orchestrator.stacks.model import Stack
@@ -33,7 +33,7 @@ def describe_data_left_behind(
     A service that may be a database also gets a sentence for any other mount or data path that it loses. `empty` names
     the volumes that are known to have no files."""
     current = [service.spec for service in services_of(snapshot, stack.name)]
-    found, said = mounts_left_by_change(snapshot, current, stack.services, prune=prune), dict[str, None]()
+    found, said = mounts_dropped_by_change(snapshot, current, stack.services, prune=prune), dict[str, None]()
     sources, named = set(empty), {spec.name for spec in stack.services}
     for each in found:
         name, source = each.before.name, source_of(each.before, each.old)
@@ -45,7 +45,7 @@ def describe_data_left_behind(
             sources.add(source)
             change = f"start without that data at {each.old.target}" if name in named else "be removed"
             said[f"{name} has data in {source}, and would {change}"] = None
-    others = replacements_losing_files(snapshot, replacements(snapshot, found), empty)
+    others = replacements_losing_files(snapshot, find_volume_replacements(snapshot, found), empty)
     return [*said, *(str(each) for each in others if source_of(each.mounts.before, each.mounts.old) not in sources)]
 
 
@@ -64,18 +64,18 @@ def _may_lose_data(snapshot: Snapshot, left: LeftMount) -> bool:
     return may_be_database or (left.is_last and source in written_volumes(left.before))
 
 
-def volumes_replaced_by_rollbacks(snapshot: Snapshot, name: str) -> list[Replacement]:
+def volumes_replaced_by_rollbacks(snapshot: Snapshot, name: str) -> list[VolumeReplacement]:
     """Returns the mount paths at which a rollback to an earlier release of the stack would mount another volume."""
     earlier = (old.contents.services for old in snapshot.releases.of_stack(name))
-    return replacements(
-        snapshot, (each for specs in earlier for each in mounts_left_by_deployment(snapshot, specs, prune=True))
+    return find_volume_replacements(
+        snapshot, (each for specs in earlier for each in mounts_dropped_by_deployment(snapshot, specs, prune=True))
     )
 
 
-def unwritten_volumes(snapshot: Snapshot, stack: Stack, empty: Collection[str]) -> set[str]:
+def replaced_volumes_without_files(snapshot: Snapshot, stack: Stack, empty: Collection[str]) -> set[str]:
     """Returns the volumes without files that `stack` would replace with other volumes, named as in the services' mounts.
 
     `empty` names the volumes that are known to have no files."""
-    found = replacements(snapshot, mounts_left_by_deployment(snapshot, stack.services, prune=True))
-    written = {each.mounts.old.source for each in found if had_files(snapshot, each, empty)}
+    found = find_volume_replacements(snapshot, mounts_dropped_by_deployment(snapshot, stack.services, prune=True))
+    written = {each.mounts.old.source for each in found if old_volume_had_files(snapshot, each, empty)}
     return {each.mounts.old.source for each in found if volume_of(each.new) not in ("", volume_of(each.old))} - written

@@ -19,16 +19,21 @@ from swarm.v1.control_pb2 import (
 )
 
 from orchestrator.core.controllers.own_progress import measure_own_change
-from orchestrator.core.controllers.progress import RolloutProgress, describe_closed_port, describe_vacant_slot, measure
+from orchestrator.core.controllers.progress import (
+    RolloutProgress,
+    describe_closed_port,
+    describe_vacant_slot,
+    measure_rollout,
+)
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
 from orchestrator.core.services.crashes import last_crash
 from orchestrator.core.services.edits import change_of_release
-from orchestrator.core.services.update_defaults import failure_action
+from orchestrator.core.services.update_defaults import effective_failure_action
 from orchestrator.core.services.verdicts import crash_after_update, is_stuck_in_paused_update
 from orchestrator.core.store import Snapshot, earliest
 from orchestrator.core.store.states import is_unplaceable
 from orchestrator.features.delivery.releases.data import fallback_spec
-from orchestrator.features.delivery.releases.scope import describe_release, services_taken_over
+from orchestrator.features.delivery.releases.scope import describe_release, services_in_later_releases
 
 
 class ReleaseOutcome(NamedTuple):
@@ -50,7 +55,7 @@ class _ServiceProgress(NamedTuple):
 
 
 def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> ReleaseOutcome:
-    taken = services_taken_over(release, snapshot.releases.named(release.stack))
+    taken = services_in_later_releases(release, snapshot.releases.named(release.stack))
     deciding = [entry for entry in release.services if entry.decides]
     try:
         measured = [_measure_service(snapshot, release, entry, now) for entry in deciding if entry.name not in taken]
@@ -131,13 +136,13 @@ def _has_failed(progress: RolloutProgress) -> bool:
 
 def is_converged_and_stable(snapshot: Snapshot, service: types.Service, now: float) -> bool:
     """Whether a service has converged and stays up."""
-    progress = measure(snapshot, service, service.update_status, now)
+    progress = measure_rollout(snapshot, service, service.update_status, now)
     return progress.outcome == OUTCOME_CONVERGED and not is_paused(service) and not last_crash(snapshot, service, now)
 
 
-def is_broken(snapshot: Snapshot, service: types.Service, now: float) -> bool:
+def is_service_broken(snapshot: Snapshot, service: types.Service, now: float) -> bool:
     """Whether the service's current spec is known to fail. A service that is still starting is not broken."""
-    progress = measure(snapshot, service, service.update_status, now)
+    progress = measure_rollout(snapshot, service, service.update_status, now)
     return (
         _has_failed(progress)
         or is_stuck_in_paused_update(snapshot, service)
@@ -145,8 +150,8 @@ def is_broken(snapshot: Snapshot, service: types.Service, now: float) -> bool:
     )
 
 
-def any_rolls_back(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bool:
-    return any(failure_action(snapshot, spec) == types.FAILURE_ACTION_ROLLBACK for spec in specs)
+def any_service_rolls_back(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bool:
+    return any(effective_failure_action(snapshot, spec) == types.FAILURE_ACTION_ROLLBACK for spec in specs)
 
 
 def _failure_causes_rollback(snapshot: Snapshot, release: stacks.Release, failed: types.ServiceSpec) -> bool:
@@ -155,4 +160,4 @@ def _failure_causes_rollback(snapshot: Snapshot, release: stacks.Release, failed
     A job without a failure action of its own causes a rollback if any service of the release has the failure action
     `rollback`."""
     follows = is_job(failed) and not failed.update.failure_action
-    return any_rolls_back(snapshot, release.contents.services if follows else [failed])
+    return any_service_rolls_back(snapshot, release.contents.services if follows else [failed])

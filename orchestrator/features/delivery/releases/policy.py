@@ -13,26 +13,28 @@ from swarm.v1 import stacks_pb2 as stacks
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.features.delivery.releases import beginning
-from orchestrator.features.delivery.releases.beginning import Submitted
-from orchestrator.features.delivery.releases.history import merge_into_commits, stack_changes
+from orchestrator.features.delivery.releases.beginning import SubmittedRelease
+from orchestrator.features.delivery.releases.history import changes_to_save_stack, merge_into_commits
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.model import Stack
 
 
 def deploy_with_policy(
     snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource
-) -> Submitted:
+) -> SubmittedRelease:
     """Begins a release like `beginning.deploy`, and gives the stack `options.policy` if that is set."""
     stored = stack_named(snapshot, stack.name)
     new, steps = copy_of(stored), list(options.steps)
     if options.policy is not None and options.policy != stored.policy:
         new.policy.CopyFrom(options.policy)
         if cron := new.policy.prove_backups:
-            set_schedule(new, stacks.ScheduledRehearsal(cron=cron, spec=rehearsal_spec(new.policy)), options.team, now)
+            schedule_backup_test(
+                new, stacks.ScheduledRehearsal(cron=cron, spec=rehearsal_spec(new.policy)), options.team, now
+            )
         elif stored.policy.prove_backups:
             new.ClearField("scheduled")
         steps.append(f"{'Setting' if new.policy.ByteSize() else 'Removing'} the release policy")
-    changes = stack_changes(snapshot, stack.name, new, ids)
+    changes = changes_to_save_stack(snapshot, stack.name, new, ids)
     options = replace(options, policy=None, steps=steps)
     made = beginning.deploy(snapshot.with_changes(changes), stack, options, now, ids=ids)
     return made._replace(commits=merge_into_commits(changes, made.commits))
@@ -49,7 +51,7 @@ def rehearsal_spec(policy: stacks.ReleasePolicy, flags: stacks.RehearsalSpec | N
     return spec
 
 
-def set_schedule(stack: stacks.Stack, asked: stacks.ScheduledRehearsal, team: str, now: float) -> None:
+def schedule_backup_test(stack: stacks.Stack, asked: stacks.ScheduledRehearsal, team: str, now: float) -> None:
     """Sets the schedule of the rehearsal that tests whether the stack's backups can be restored.
 
     That rehearsal runs with the rights of the deployer's `team`."""

@@ -16,19 +16,23 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.core.objects.snapshots import ask_for_snapshots
-from orchestrator.core.queries.clones import is_filled, stack_named
-from orchestrator.core.queries.isolated_nodes import is_from_original
+from orchestrator.core.objects.snapshots import ask_for_volume_snapshots
+from orchestrator.core.queries.clones import are_clone_volumes_filled, stack_named
+from orchestrator.core.queries.isolated_nodes import is_from_original_swarm
 from orchestrator.core.queries.roles import role_of
 from orchestrator.core.store import Change, Snapshot, copy_of
 from orchestrator.features.delivery.releases.contents import by_name, capture_stack, current_objects
-from orchestrator.features.delivery.releases.crashes import is_watched_for_crashes, reassess
-from orchestrator.features.delivery.releases.data import interrupted_jobs, is_opening_data, keep_database_versions
-from orchestrator.features.delivery.releases.draft import Draft, StillHeld, TransactionFull
-from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end
+from orchestrator.features.delivery.releases.crashes import is_watched_for_crashes, update_state_from_crashes
+from orchestrator.features.delivery.releases.data import (
+    interrupted_jobs,
+    is_database_update_starting,
+    keep_database_versions,
+)
+from orchestrator.features.delivery.releases.draft import DraftTransaction, ResourceStillHeld, TransactionFull
+from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end_release
 from orchestrator.features.delivery.releases.later_edits import LaterEdits
-from orchestrator.features.delivery.releases.outcomes import ReleaseOutcome, any_rolls_back, outcome_of
-from orchestrator.features.delivery.releases.rollbacks import recover, undo
+from orchestrator.features.delivery.releases.outcomes import ReleaseOutcome, any_service_rolls_back, outcome_of
+from orchestrator.features.delivery.releases.rollbacks import roll_back_failed_release, undo_failed_rollback
 from orchestrator.features.delivery.releases.scope import desired_stack, services_named_by
 from orchestrator.stacks.checks import second_writers
 from orchestrator.stacks.execution import leave_timeout, refuse
@@ -40,7 +44,7 @@ RECHECK = 1.0  # seconds after which an unfinished release is looked at without 
 CRASH_CHECK = 2.0  # seconds between two checks of a successful release for crashes
 
 
-class Advance(NamedTuple):
+class ReleaseStep(NamedTuple):
     """The transactions of a release's next step, and how long to wait before deciding the step after it."""
 
     commits: Commits
@@ -54,30 +58,34 @@ def needs_leader(snapshot: Snapshot, release: Release, now: float) -> bool:
     return not is_finished(release) or is_watched_for_crashes(snapshot, release, now)
 
 
-def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) -> Advance:
+def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) -> ReleaseStep:
     """Decides the next step of a release: writing its objects, pruning, or judging its outcome.
 
     Call it again after committing the result. `now` is the wall-clock time."""
     history = ReleaseHistory(snapshot, release.stack, ids)
     if is_finished(release):
         if is_watched_for_crashes(snapshot, release, now):
-            reassess(history, release, now)
-        return Advance(history.commits(), CRASH_CHECK)
-    if not has_outcome(release) and is_from_original(snapshot, release.meta):
-        return give_up(snapshot, release, now, ids=ids, error=Conflict("the swarm was restored before it had ended"))
+            update_state_from_crashes(history, release, now)
+        return ReleaseStep(history.commits(), CRASH_CHECK)
+    if not has_outcome(release) and is_from_original_swarm(snapshot, release.meta):
+        return fail_stuck_release(
+            snapshot, release, now, ids=ids, error=Conflict("the swarm was restored before it had ended")
+        )
     release = history.edit(release)
     if release.state == stacks.RELEASE_STATE_PENDING:
-        return Advance(history.commits(_write_objects(history, release, now)))
+        return ReleaseStep(history.commits(_write_objects(history, release, now)))
     if has_outcome(release) or release.pruning == stacks.PRUNING_WHEN_WRITTEN:
         commits = history.commits(_prune_objects(history, release, now))
         if commits or has_outcome(release):
-            return Advance(commits)
+            return ReleaseStep(commits)
     outcome = outcome_of(snapshot, release, now)
     _apply_outcome(history, release, outcome)
-    return Advance(history.commits(), min(RECHECK, outcome.stable_in or RECHECK))
+    return ReleaseStep(history.commits(), min(RECHECK, outcome.stable_in or RECHECK))
 
 
-def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, error: Exception) -> Advance:
+def fail_stuck_release(
+    snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, error: Exception
+) -> ReleaseStep:
     """Ends a release as failed, because each attempt at its next step raises `error`.
 
     No rollback follows, because starting one may be the step that fails."""
@@ -86,8 +94,8 @@ def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, 
         kind = type(error) if isinstance(error, SwarmError) else InternalError
         state = release.state if has_outcome(release) else stacks.RELEASE_STATE_FAILED
         advice = f"look at `{swarmctl('stack ps {}', release.stack)}`, and deploy again"
-        end(history.edit(release), state, kind(f"the managers cannot continue the release: {error}; {advice}"))
-    return Advance(history.commits())
+        end_release(history.edit(release), state, kind(f"the managers cannot continue the release: {error}; {advice}"))
+    return ReleaseStep(history.commits())
 
 
 def _apply_outcome(history: ReleaseHistory, release: Release, outcome: ReleaseOutcome) -> None:
@@ -96,11 +104,11 @@ def _apply_outcome(history: ReleaseHistory, release: Release, outcome: ReleaseOu
     if outcome.error is None:
         release.state = outcome.state
     elif outcome.state != stacks.RELEASE_STATE_ROLLED_BACK:
-        end(release, outcome.state, outcome.error)
+        end_release(release, outcome.state, outcome.error)
     elif release.restores:
-        recover(history, release, outcome.error, outcome.failed)
+        undo_failed_rollback(history, release, outcome.error, outcome.failed)
     else:
-        undo(history, release, outcome.error)
+        roll_back_failed_release(history, release, outcome.error)
 
 
 def _write_objects(history: ReleaseHistory, release: Release, now: float) -> list[Change]:
@@ -108,7 +116,7 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
 
     It plans again each time, and takes as many steps as fit into one transaction."""
     snapshot = history.snapshot
-    if not is_filled(stack_named(snapshot, release.stack).copy):
+    if not are_clone_volumes_filled(stack_named(snapshot, release.stack).copy):
         return []
     stack, current = desired_stack(snapshot, release), current_objects(snapshot)
     is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, current)
@@ -118,7 +126,7 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
     later = LaterEdits(snapshot, release, stack)
     stack = later.stack_with_edits()
     planned = plan(stack, current, prune=bool(release.pruning))
-    draft = Draft(snapshot, copy_of(release), now, history.ids)
+    draft = DraftTransaction(snapshot, copy_of(release), now, history.ids)
     is_whole = False
     try:
         refuse(second_writers(stack, current, prune=bool(release.pruning)))  # another release may have added one
@@ -127,14 +135,14 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
     except TransactionFull:
         pass
     except SwarmError as error:
-        if not isinstance(error, StillHeld) or (is_late and not draft.changes):
-            rolls_back = not release.restores and any_rolls_back(snapshot, stack.services)
+        if not isinstance(error, ResourceStillHeld) or (is_late and not draft.changes):
+            rolls_back = not release.restores and any_service_rolls_back(snapshot, stack.services)
             state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
             _apply_outcome(history, release, ReleaseOutcome(state, error))
             return []
     if _waits_for_jobs(release, draft, [step.stored.spec.name for step in planned.pruned if step.kind == "service"]):
         return []
-    if ask_for_snapshots(release, now):
+    if ask_for_volume_snapshots(release, now):
         return []
     release.CopyFrom(draft.release)
     if is_whole:
@@ -157,7 +165,7 @@ def _end_if_overridden(history: ReleaseHistory, release: Release, stack: Stack) 
     if release.restores or not (later := LaterEdits(history.snapshot, release, stack)).exist:
         return False
     if sentence := later.describe_conflicting_edit(history.last_stack_that_ran()):
-        end(release, stacks.RELEASE_STATE_SUPERSEDED, Conflict(sentence))
+        end_release(release, stacks.RELEASE_STATE_SUPERSEDED, Conflict(sentence))
     return bool(sentence)
 
 
@@ -214,7 +222,7 @@ def _try_to_keep_database_versions(history: ReleaseHistory, release: Release, st
     failed = history.snapshot.releases.failed_release_undone_by(release)
     if failed is None or failed.restores:
         return True
-    if is_opening_data(history.snapshot, stack, is_late=is_late):
+    if is_database_update_starting(history.snapshot, stack, is_late=is_late):
         return False
     if warnings := keep_database_versions(history.snapshot, stack):
         release.kept[:] = sorted({*release.kept, *warnings})
@@ -223,7 +231,7 @@ def _try_to_keep_database_versions(history: ReleaseHistory, release: Release, st
     return True
 
 
-def _waits_for_jobs(release: Release, draft: Draft, pruned: Collection[str] = ()) -> bool:
+def _waits_for_jobs(release: Release, draft: DraftTransaction, pruned: Collection[str] = ()) -> bool:
     """Whether the release must wait, because its changes in `draft` would interrupt a running job. Records those jobs."""
     jobs = interrupted_jobs(draft.base, draft.snapshot, release.stack, pruned)
     _record_awaited_jobs(release, jobs)
@@ -243,11 +251,11 @@ def _record_awaited_jobs(release: Release, jobs: Iterable[str]) -> None:
 
 
 def _prune_objects(history: ReleaseHistory, release: Release, now: float) -> list[Change]:
-    draft = Draft(history.snapshot, copy_of(release), now, history.ids)
+    draft = DraftTransaction(history.snapshot, copy_of(release), now, history.ids)
     try:
         draft.prune(LaterEdits(history.snapshot, release, desired_stack(history.snapshot, release)).stack_with_edits())
     except SwarmError as error:
-        end(draft.release, release.state, error)
+        end_release(draft.release, release.state, error)
     if _waits_for_jobs(release, draft):
         return []
     release.CopyFrom(draft.release)

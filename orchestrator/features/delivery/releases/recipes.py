@@ -21,7 +21,9 @@ _LENGTH = 64  # characters
 _KEPT_BUILT = 500  # repositories of each stack
 
 
-def record_recipes(snapshot: Snapshot, stack: Stack, built: Mapping[str, str], specs: Sequence[ServiceSpec]) -> None:
+def record_build_inputs(
+    snapshot: Snapshot, stack: Stack, built: Mapping[str, str], specs: Sequence[ServiceSpec]
+) -> None:
     """Records in `stack` the recipe (the build inputs) of each database image, and drops those that no service or
     release needs.
 
@@ -40,7 +42,9 @@ def record_recipes(snapshot: Snapshot, stack: Stack, built: Mapping[str, str], s
                 stack.recipes[user.image_digest] = recipe[:_LENGTH]
 
 
-def keep_images(stack: Stack, built: Mapping[str, str], spec: ServiceSpec, current: ServiceSpec) -> None:
+def keep_images_with_same_inputs(
+    stack: Stack, built: Mapping[str, str], spec: ServiceSpec, current: ServiceSpec
+) -> None:
     """Clears each image digest in `spec` that was built from the same inputs as the image in `current`.
 
     `plan.merged` then keeps the current image."""

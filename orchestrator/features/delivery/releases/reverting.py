@@ -8,16 +8,16 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
 
 from orchestrator.core.controllers.runs import skip_run
-from orchestrator.core.queries.update_status import is_paused, set_status, was_rolled_back
-from orchestrator.core.services.edits import commands_since, settings_of
-from orchestrator.core.services.undoing import UndoReason, undo
+from orchestrator.core.queries.update_status import is_paused, set_update_status, was_rolled_back
+from orchestrator.core.services.edits import edits_by_commands_since, settings_changed_by
+from orchestrator.core.services.undoing import UndoReason, undo_service_change
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, merge_changes
 from orchestrator.core.volumes.setting_aside import removed_service_with_volumes
 from orchestrator.features.delivery.releases.contents import service_named
-from orchestrator.features.delivery.releases.later_edits import keep_edits_index
+from orchestrator.features.delivery.releases.later_edits import index_after_which_edits_stay
 
 
-def as_rollback(
+def convert_update_to_rollback(
     snapshot: Snapshot, name: str, changes: list[Change], release: Release, now: float, *, ids: IdSource
 ) -> list[Change]:
     """Takes the `changes` that write a service in a stack's rollback, and amends them so that the service rolls back.
@@ -27,15 +27,18 @@ def as_rollback(
     old = service_named(snapshot, name)
     (new,) = map(copy_of, snapshot.with_changes(changes).services.named(name))
     if old is not None:
-        why, commands = _rollback_reason(snapshot, name, release), commands_since(old, keep_edits_index(release))
+        why, commands = (
+            _rollback_reason(snapshot, name, release),
+            edits_by_commands_since(old, index_after_which_edits_stay(release)),
+        )
         if new.revision_id != old.revision_id:
-            kept = settings_of(commands) - changed_settings(old.spec, new.spec)
-            new, revisions = undo(snapshot, old, new.spec, why, now, ids=ids, kept=kept)
+            kept = settings_changed_by(commands) - changed_settings(old.spec, new.spec)
+            new, revisions = undo_service_change(snapshot, old, new.spec, why, now, ids=ids, kept=kept)
             keep_count(old, new)
             new.ClearField("canary")
             changes = [*(change for change in changes if not isinstance(change, Create)), *revisions]
         elif is_paused(old) and name not in release.kept and not any(map(_has_replaced_tasks, commands)):
-            set_status(new, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=why.cause, reason=why.reason)
+            set_update_status(new, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=why.cause, reason=why.reason)
         elif was_rolled_back(old) and why.cause == types.UPDATE_CAUSE_REQUEST:
             new.ClearField("update_status")  # the user has asked for the version that runs
         elif old.HasField("update_status"):

@@ -17,25 +17,25 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.services.verdicts import last_served_revision_id
+from orchestrator.core.services.verdicts import last_successful_revision_id
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.delivery.releases.contents import (
     by_name,
     capture_stack,
     current_objects,
-    differences,
-    stack_of,
+    differing_objects,
+    stack_of_release,
 )
-from orchestrator.features.delivery.releases.data import downgrade_warnings, fallback_spec, with_version
-from orchestrator.features.delivery.releases.history import ReleaseHistory, end
-from orchestrator.features.delivery.releases.later_edits import LaterEdits, keep_edits_index
-from orchestrator.features.delivery.releases.left_data import describe_data_left_behind, unwritten_volumes
+from orchestrator.features.delivery.releases.data import downgrade_warnings, fallback_spec, with_task_spec_of
+from orchestrator.features.delivery.releases.history import ReleaseHistory, end_release
+from orchestrator.features.delivery.releases.later_edits import LaterEdits, index_after_which_edits_stay
+from orchestrator.features.delivery.releases.left_data import describe_data_left_behind, replaced_volumes_without_files
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.scope import (
-    keep_objects,
     leave_services_unchanged,
+    protect_used_objects,
+    services_in_later_releases,
     services_named_by,
-    services_taken_over,
 )
 from orchestrator.stacks import checks
 from orchestrator.stacks.hooks import keep_order
@@ -47,7 +47,7 @@ MAX_NAMED = 3  # routes in a warning
 _SETTLED = (stacks.RELEASE_STATE_SERVED, stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_PAUSED)  # their changes stay
 
 
-def return_to(
+def add_requested_rollback(
     history: ReleaseHistory, target: Release, options: ReleaseOptions, empty: Collection[str] = ()
 ) -> Release:
     """Adds the release that rolls the whole stack back to `target`, because a user asks for it.
@@ -57,7 +57,7 @@ def return_to(
     own = {spec.name for spec in (*stack.secrets, *stack.configs)}
     kept = {key for revision in history.snapshot.revisions for key in kinds.keys_used_by_task(revision.spec.task)}
     for spec in stack.services:
-        for kind, reference in kinds.references(spec.task):
+        for kind, reference in kinds.references_in_task_spec(spec.task):
             if reference.name not in own or (kind, reference.id) not in kept:
                 reference.id = ""  # the newest version: external secrets may have been rotated since
     release = _new_rollback_release(target, options, stacks.RELEASE_SOURCE_ROLLBACK)
@@ -65,7 +65,7 @@ def return_to(
     return _add_rollback_release(history, release, stack, spared=(), empty=empty)
 
 
-def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
+def roll_back_failed_release(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
     """Ends a failed deployment, and adds a rollback that returns the services it touched to what they ran just before.
 
     No rollback follows if no release has succeeded, if the deployment changed nothing, or if a one-way release is in
@@ -77,7 +77,7 @@ def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
     if one_way:
         error = type(error)(f"{error}; the stack stays as it is, because release {one_way.number} is one-way")
     if one_way or not (stack.services and _has_changed_anything(history.snapshot, failed, before, since)):
-        end(failed, stacks.RELEASE_STATE_FAILED, error)
+        end_release(failed, stacks.RELEASE_STATE_FAILED, error)
         return
     release = _new_rollback_release(
         history.releases_that_ran[-1],
@@ -89,7 +89,7 @@ def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
     stack.services = [spec for spec in stack.services if spec.name in current or _removes_service(failed, spec.name)]
     release.kept.extend(_keep_later_versions(history, stack, spared, since))
     _keep_objects_of_running_releases(history, failed, stack)
-    end(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
+    end_release(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
     failed.undone_by = _add_rollback_release(history, release, stack, spared).number
 
 
@@ -100,7 +100,9 @@ def _has_changed_anything(snapshot: Snapshot, failed: Release, before: Release, 
     those releases began."""
     revisions = filter(None, (snapshot.revisions.get(entry.revision_id) for entry in failed.services))
     has_new_tasks = any(revision.meta.created_index >= since for revision in revisions)
-    return has_new_tasks or any(differences(stack_of(snapshot, before), stack_of(snapshot, failed)))
+    return has_new_tasks or any(
+        differing_objects(stack_of_release(snapshot, before), stack_of_release(snapshot, failed))
+    )
 
 
 def _keep_later_versions(history: ReleaseHistory, stack: Stack, spared: Collection[str], since: int) -> Iterator[str]:
@@ -111,7 +113,7 @@ def _keep_later_versions(history: ReleaseHistory, stack: Stack, spared: Collecti
     snapshot, running = history.snapshot, by_name(capture_stack(history.snapshot, history.name), "service")
     specs, gone = by_name(stack, "service"), [spec for spec in stack.services if spec.name not in running]
     for service in services_of(snapshot, history.name):
-        name, ids = service.spec.name, (last_served_revision_id(snapshot, service), service.previous_revision_id)
+        name, ids = service.spec.name, (last_successful_revision_id(snapshot, service), service.previous_revision_id)
         revisions = (
             each
             for each in map(snapshot.revisions.get, ids)
@@ -122,18 +124,20 @@ def _keep_later_versions(history: ReleaseHistory, stack: Stack, spared: Collecti
             continue
         if name in spared or is_job(ran.spec) or any(common_data(ran.spec, old) for old in gone):
             continue
-        if (spec := with_version(specs.get(name, running[name]), ran.spec)) != specs.get(name):
+        if (spec := with_task_spec_of(specs.get(name, running[name]), ran.spec)) != specs.get(name):
             stack.services = [*(each for each in stack.services if each.name != name), spec]
-            keep_objects(snapshot, stack, spec)
+            protect_used_objects(snapshot, stack, spec)
             yield name
 
 
-def recover(history: ReleaseHistory, rollback: Release, error: SwarmError, broken: Collection[str]) -> None:
+def undo_failed_rollback(
+    history: ReleaseHistory, rollback: Release, error: SwarmError, broken: Collection[str]
+) -> None:
     """Ends a rollback that broke services, and adds a release that returns the `broken` ones to the specs that worked
     before it.
 
     For example, a database may accept only the new password."""
-    snapshot, stack = history.snapshot, stack_of(history.snapshot, rollback)
+    snapshot, stack = history.snapshot, stack_of_release(history.snapshot, rollback)
     release = _new_rollback_release(
         rollback, options_for_undoing(rollback, _requester_options(rollback)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
     )
@@ -141,14 +145,14 @@ def recover(history: ReleaseHistory, rollback: Release, error: SwarmError, broke
     for entry in rollback.services:
         if entry.name in broken and (worked := fallback_spec(snapshot, rollback, entry)):
             specs[entry.name].CopyFrom(worked)
-            keep_objects(snapshot, stack, worked)
+            protect_used_objects(snapshot, stack, worked)
             recovered.append(entry.name)
             release.warnings.append(
                 f"the rollback broke {entry.name}, so that service returns to its last working version"
             )
     release.kept.extend([*rollback.kept, *recovered])
     spared = _untouched_services(history, rollback, recovered)
-    end(rollback, stacks.RELEASE_STATE_ROLLED_BACK, error)
+    end_release(rollback, stacks.RELEASE_STATE_ROLLED_BACK, error)
     rollback.undone_by = _add_rollback_release(history, release, stack, spared).number
 
 
@@ -157,7 +161,7 @@ def _untouched_services(history: ReleaseHistory, release: Release, named: Collec
 
     These are the services that are not in `named` and that the release does not prune, and those that a later release
     has taken over."""
-    taken, untouched = services_taken_over(release, history.releases), set()
+    taken, untouched = services_in_later_releases(release, history.releases), set()
     for service in services_of(history.snapshot, history.name):
         name, is_older = service.spec.name, service.meta.created_index < release.meta.created_index
         is_touched = name in named or (is_older and _removes_service(release, name))
@@ -189,7 +193,7 @@ def _keep_objects_of_running_releases(history: ReleaseHistory, failed: Release, 
 def options_for_undoing(failed: Release, options: ReleaseOptions) -> ReleaseOptions:
     """Returns the options for a rollback that undoes only the release `failed`, and keeps what other commands have
     changed since it began."""
-    return replace(options, keeps_edits_since=keep_edits_index(failed))
+    return replace(options, keeps_edits_since=index_after_which_edits_stay(failed))
 
 
 def _requester_options(release: Release) -> ReleaseOptions:
@@ -216,7 +220,9 @@ def _add_rollback_release(
     restored = {key for spec in stack.services if spec.name not in kept for key in data_keys(spec)}
     sharing = {spec.name for spec in stack.services if not restored.isdisjoint(data_keys(spec))}
     stack.services = list(({spec.name: spec for spec in stack.services} | kept).values())
-    stack, guarded = restored_stack(stack, [*(stack_of(snapshot, each) for each in history.releases), running], current)
+    stack, guarded = restored_stack(
+        stack, [*(stack_of_release(snapshot, each) for each in history.releases), running], current
+    )
     keep_order(stack, current)  # an earlier order could form a cycle with the stored one while the specs are written
     for spec in stack.services:
         for secret in route_secrets(spec.routes):
@@ -224,7 +230,7 @@ def _add_rollback_release(
     specs = by_name(running, "service")
     if members := [spec.name for spec in stack.services if spec.name in specs and keep_quorum(spec, specs[spec.name])]:
         release.warnings.append(f"the rollback keeps the label {QUORUM_LABEL} of {some_of(members)}")
-    unwritten = unwritten_volumes(snapshot, stack, empty)
+    unwritten = replaced_volumes_without_files(snapshot, stack, empty)
     release.warnings.extend(keep_volumes(stack, history.last_stack_that_ran(), unwritten))
     release.warnings.extend(checks.warnings(stack, current, prune=True))
     if guarded:

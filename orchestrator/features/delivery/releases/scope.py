@@ -11,7 +11,7 @@ from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.features.delivery.releases.contents import current_objects, service_named, stack_of
+from orchestrator.features.delivery.releases.contents import current_objects, service_named, stack_of_release
 from orchestrator.stacks.model import KINDS, Kind, Stack
 
 
@@ -33,7 +33,7 @@ def services_changed_by(release: Release) -> set[str]:
     return {entry.name for entry in release.services if entry.decides}
 
 
-def services_taken_over(release: Release, releases: Iterable[Release]) -> dict[str, int]:
+def services_in_later_releases(release: Release, releases: Iterable[Release]) -> dict[str, int]:
     """Maps each service that a later release deploys to the number of that release."""
     return {
         name: later.number for later in releases if later.number > release.number for name in services_named_by(later)
@@ -45,18 +45,18 @@ def desired_stack(snapshot: Snapshot, release: Release) -> Stack:
 
     Objects that were created after the release began are marked as external, so that the release does not prune
     them."""
-    stack = stack_of(snapshot, release)
+    stack = stack_of_release(snapshot, release)
     if not release.pruning:
         return stack
     is_written = release.state != stacks.RELEASE_STATE_PENDING  # until then it must be able to hand volumes over
-    taken = services_taken_over(release, snapshot.releases.named(release.stack) if is_written else ())
+    taken = services_in_later_releases(release, snapshot.releases.named(release.stack) if is_written else ())
     current = current_objects(snapshot)
     for kind in KINDS:
         for obj in current.unused(stack, kind):
             if obj.meta.created_index > release.meta.created_index or (kind == "service" and obj.spec.name in taken):
                 stack.external.append((kind, obj.spec.name))
                 if kind == "service":
-                    keep_objects(snapshot, stack, obj.spec)
+                    protect_used_objects(snapshot, stack, obj.spec)
     return stack
 
 
@@ -70,10 +70,10 @@ def leave_services_unchanged(snapshot: Snapshot, stack: Stack, names: Collection
             newest = filter(None, (snapshot.table(kind).by_name(spec.name) for spec in specs))
             current = {obj.spec.name for obj in newest if (kind, obj.id) in used}
             specs[:] = [spec for spec in specs if spec.name not in current]
-        keep_objects(snapshot, stack, service.spec)
+        protect_used_objects(snapshot, stack, service.spec)
 
 
-def keep_objects(snapshot: Snapshot, stack: Stack, spec: ServiceSpec) -> None:
+def protect_used_objects(snapshot: Snapshot, stack: Stack, spec: ServiceSpec) -> None:
     """Keeps the networks, secrets and configs that `spec` uses from being pruned, by marking those that `stack` lacks as
     external."""
     for kind, name in _objects_used_by(snapshot, spec):

@@ -17,16 +17,16 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release, StackRequest
 
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Snapshot, Update, copy_of
-from orchestrator.core.teams.pushes import foreign_uses
+from orchestrator.core.teams.pushes import uses_needing_approval
 from orchestrator.features.delivery.clones import rehearsals
 from orchestrator.features.delivery.releases import candidates
-from orchestrator.features.delivery.releases.beginning import Submitted
-from orchestrator.features.delivery.releases.contents import stack_of
+from orchestrator.features.delivery.releases.beginning import SubmittedRelease
+from orchestrator.features.delivery.releases.contents import stack_of_release
 from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits, merge_into_commits
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.policy import deploy_with_policy
-from orchestrator.features.delivery.requests.bases import record_base, services_changed_since
-from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.requests.bases import record_spec_checksums, services_changed_since
+from orchestrator.features.delivery.requests.ledger import RequestLedger
 from orchestrator.features.delivery.requests.states import UNATTENDED
 from orchestrator.stacks.model import KINDS, CurrentObjects, Stack
 from orchestrator.stacks.replicas import keep_replicas
@@ -35,11 +35,11 @@ from orchestrator.stacks.states import has_served, shrink
 _MAX_USES = MAX_ERROR // 2  # characters; the request waits again for the uses that its reason could not name
 
 
-def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
+def conclude_rehearsal(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
     """Ends a rehearsal that has finished its last stage, or makes it wait for approval. Returns the transactions.
 
     It edits `rehearsal`. If `rehearsal.error` is set, it says why the rehearsed rollback failed. Raises SwarmError."""
-    ledger, state = Ledger(snapshot, rehearsal.stack), rehearsal.rehearsal
+    ledger, state = RequestLedger(snapshot, rehearsal.stack), rehearsal.rehearsal
     request, risk = ledger.get(rehearsal.request), rehearsal.error
     if request.trigger in UNATTENDED:
         if not state.way_back:
@@ -57,12 +57,12 @@ def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) 
 
 def approve(
     snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, options: ReleaseOptions
-) -> Submitted:
+) -> SubmittedRelease:
     """Approves a waiting request, so that its rehearsal or its release can begin. Raises SwarmError.
 
     The approval covers only the reasons for which the request waits now, so it may wait again for a new reason. The result
     has the request's rehearsal record in `release`, even if a real release has begun."""
-    ledger = Ledger(snapshot, name)
+    ledger = RequestLedger(snapshot, name)
     request = ledger.get(number)
     if request.stage != StackRequest.STAGE_WAITING:
         raise FailedPrecondition(
@@ -74,11 +74,11 @@ def approve(
     commits: Commits = []
     try:
         is_to_rehearse = not (held.rehearsal.is_skipped or held.rehearsal.stage)
-        if is_to_rehearse and not unapproved_foreign_uses(snapshot, request, stack_of(snapshot, held)):
+        if is_to_rehearse and not unapproved_external_uses(snapshot, request, stack_of_release(snapshot, held)):
             rehearsal = Rehearsal(spec=held.rehearsal.spec)
             rehearsal.spec.leaves_data = True
-            again = replace(candidates.options_of(held), rehearsal=rehearsal, steps=[line])
-            made = rehearsals.begin(snapshot, stack_of(snapshot, held), again, now, ids)
+            again = replace(candidates.release_options_of(held), rehearsal=rehearsal, steps=[line])
+            made = rehearsals.begin_rehearsal(snapshot, stack_of_release(snapshot, held), again, now, ids)
             ledger.supersede(lambda each: each.id == held.id, line)
             request.rehearsal_id = made.release.id
             return made._replace(commits=ledger.commits(ids, made.commits))
@@ -87,11 +87,11 @@ def approve(
     except PermissionDenied:
         raise  # another user may have the rights
     except SwarmError as error:  # otherwise `status` would advise the same approval again
-        candidates.fail(held, error)
-    return Submitted(ledger.commits(ids, merge_into_commits([Update(held)], commits)), held)
+        candidates.end_rehearsal_with_error(held, error)
+    return SubmittedRelease(ledger.commits(ids, merge_into_commits([Update(held)], commits)), held)
 
 
-def reasons_from_newer_changes(request: StackRequest, changed: Sequence[str]) -> list[str]:
+def overwrite_risks(request: StackRequest, changed: Sequence[str]) -> list[str]:
     """Returns a reason to wait for approval if the request would overwrite services that users have `changed`.
     Otherwise returns none.
 
@@ -104,7 +104,7 @@ def reasons_from_newer_changes(request: StackRequest, changed: Sequence[str]) ->
     return []
 
 
-def unapproved_foreign_uses(snapshot: Snapshot, request: StackRequest, stack: Stack) -> list[str]:
+def unapproved_external_uses(snapshot: Snapshot, request: StackRequest, stack: Stack) -> list[str]:
     """Lists what a Git push would newly use outside its own stack, such as a published port. An administrator must approve
     these.
 
@@ -112,7 +112,7 @@ def unapproved_foreign_uses(snapshot: Snapshot, request: StackRequest, stack: St
     if request.trigger != StackRequest.TRIGGER_PUSH or snapshot.teams.owner_of(stack.name):
         return []
     specs = [(kind, spec) for kind in KINDS for spec in stack.specs(kind)]
-    found = [each for each in foreign_uses(snapshot, stack.name, specs) if each not in request.shown_uses]
+    found = [each for each in uses_needing_approval(snapshot, stack.name, specs) if each not in request.shown_uses]
     return [each for each, end in zip(found, accumulate(map(len, found)), strict=True) if end <= _MAX_USES] or found[:1]
 
 
@@ -127,28 +127,30 @@ def hold_for_approval(
     record.state, record.error = stacks.RELEASE_STATE_WAITING, reason[:MAX_ERROR]
     record.error_kind = (FailedPrecondition if uses else DeadlineExceeded)(reason).kind
     request.shown_uses.extend(uses)
-    record_base(snapshot, record.stack, request)
+    record_spec_checksums(snapshot, record.stack, request)
 
 
-def _release_or_await_approval(ledger: Ledger, record: Release, risks: list[str], now: float, ids: IdSource) -> Commits:
+def _release_or_await_approval(
+    ledger: RequestLedger, record: Release, risks: list[str], now: float, ids: IdSource
+) -> Commits:
     """Marks the rehearsal's record as passed, or makes it wait for approval.
 
     Returns the transactions that begin its release, if one follows."""
     snapshot, state = ledger.snapshot, record.rehearsal
     commits: Commits = []
     if not state.spec.only:
-        request, stack = ledger.get(record.request), stack_of(snapshot, record)
+        request, stack = ledger.get(record.request), stack_of_release(snapshot, record)
         stack.uncounted = list(record.uncounted)
         changed = services_changed_since(snapshot, request, stack, prune=bool(record.pruning))
         risks, uses = (
-            [*risks, *reasons_from_newer_changes(request, changed)],
-            unapproved_foreign_uses(snapshot, request, stack),
+            [*risks, *overwrite_risks(request, changed)],
+            unapproved_external_uses(snapshot, request, stack),
         )
         if risks or uses:  # a name that was free may have got an owner meanwhile
             hold_for_approval(snapshot, request, record, risks, uses)
             return []
         one_way = state.way_back == Rehearsal.WAY_BACK_FAILS
-        options = replace(candidates.options_of(record), one_way=one_way, uncounted=())
+        options = replace(candidates.release_options_of(record), one_way=one_way, uncounted=())
         keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
         begun = deploy_with_policy(snapshot, stack, options, now, ids)
         commits, state.released_as = begun.commits, begun.release.number

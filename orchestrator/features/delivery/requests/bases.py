@@ -19,7 +19,7 @@ from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_outcome
 
 
-def record_base(snapshot: Snapshot, name: str, request: StackRequest) -> None:
+def record_spec_checksums(snapshot: Snapshot, name: str, request: StackRequest) -> None:
     request.ClearField("base")
     request.base.update(_spec_checksums(capture_stack(snapshot, name).services))
 

@@ -18,24 +18,28 @@ from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, ReleaseCheck, StackR
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Snapshot
-from orchestrator.core.volumes.emptying import mounts_left_by_deployment, replacements, replacements_losing_files
+from orchestrator.core.volumes.emptying import (
+    find_volume_replacements,
+    mounts_dropped_by_deployment,
+    replacements_losing_files,
+)
 from orchestrator.features.delivery.clones import rehearsals
-from orchestrator.features.delivery.clones.settings import is_in_use, store_stack_settings, with_policy
+from orchestrator.features.delivery.clones.settings import is_stack_in_use, store_stack_settings, with_policy_defaults
 from orchestrator.features.delivery.releases import candidates
-from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.beginning import SubmittedRelease
 from orchestrator.features.delivery.releases.history import ReleaseHistory, merge_into_commits
 from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.policy import deploy_with_policy
 from orchestrator.features.delivery.requests.approval import (
     hold_for_approval,
-    reasons_from_newer_changes,
-    unapproved_foreign_uses,
+    overwrite_risks,
+    unapproved_external_uses,
 )
-from orchestrator.features.delivery.requests.bases import record_base, services_changed_since
-from orchestrator.features.delivery.requests.ledger import Ledger
-from orchestrator.features.delivery.requests.pushes import may_release
-from orchestrator.features.delivery.requests.states import UNATTENDED, is_unsubmitted, move
+from orchestrator.features.delivery.requests.bases import record_spec_checksums, services_changed_since
+from orchestrator.features.delivery.requests.ledger import RequestLedger
+from orchestrator.features.delivery.requests.pushes import push_may_deploy_services
+from orchestrator.features.delivery.requests.states import UNATTENDED, awaits_files, move_to_next_stage
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.replicas import keep_replicas
 
@@ -50,7 +54,7 @@ def deploy(
     ids: IdSource,
     trigger: StackRequest.Trigger.ValueType = StackRequest.TRIGGER_DEPLOY,
     empty: Collection[str] = (),
-) -> Submitted:
+) -> SubmittedRelease:
     """Begins the deployment of a stack that `clones.settings.prepare_stack` has returned. Raises SwarmError.
 
     The result is a release, or the record of a rehearsal. An image update names the request that it retries in
@@ -58,12 +62,12 @@ def deploy(
     is_attended = trigger not in UNATTENDED and not request.rehearse.only
     if is_attended and not (request.leaves_data or request.rehearse.leaves_data):
         _check_no_mount_loses_files(snapshot, stack, empty, prune=bool(options.pruning))
-    ledger = Ledger(snapshot, stack.name)
+    ledger = RequestLedger(snapshot, stack.name)
     if request.uncounted:
         stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
         keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
     entry = _new_or_retried_request(ledger, trigger, options, now)
-    request = with_policy(snapshot, _with_check_authors(request, options.author(trigger)))
+    request = with_policy_defaults(snapshot, _with_check_authors(request, options.author(trigger)))
     changes, options = store_stack_settings(snapshot, request, stack, options, now, ids=ids)
     is_request = not request.rehearse.only
     options = replace(options, request=entry.number if is_request else 0)
@@ -81,7 +85,9 @@ def deploy(
 
 def _check_no_mount_loses_files(snapshot: Snapshot, stack: Stack, empty: Collection[str], *, prune: bool) -> None:
     if found := replacements_losing_files(
-        snapshot, replacements(snapshot, mounts_left_by_deployment(snapshot, stack.services, prune=prune)), empty
+        snapshot,
+        find_volume_replacements(snapshot, mounts_dropped_by_deployment(snapshot, stack.services, prune=prune)),
+        empty,
     ):
         raise emptying_refusal(list(map(str, found)))
 
@@ -108,7 +114,7 @@ def _begin_request(
     request: DeployStackRequest,
     ids: IdSource,
     empty: Collection[str],
-) -> Submitted:
+) -> SubmittedRelease:
     """Takes the first step of a request: holds it for approval, begins its rehearsal, or begins its release."""
     name, prune, asks_rehearsal = stack.name, bool(options.pruning), request.HasField("rehearse")
     made = deploy_with_policy(snapshot, stack, options, now, ids)
@@ -116,16 +122,16 @@ def _begin_request(
     if may_wait and stack_named(snapshot, name).policy.rehearse and not asks_rehearsal:
         risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
     entry.ClearField("shown_uses")  # of an earlier attempt
-    uses = unapproved_foreign_uses(snapshot, entry, stack)
+    uses = unapproved_external_uses(snapshot, entry, stack)
     if not (made.is_new or risks or uses or request.rehearse.only):
         return made
-    rehearses = asks_rehearsal and is_in_use(snapshot, name, now, ids)
+    rehearses = asks_rehearsal and is_stack_in_use(snapshot, name, now, ids)
     options = replace(
         options, rehearsal=Rehearsal(spec=request.rehearse, is_skipped=not rehearses), uncounted=request.uncounted
     )
     if may_wait:  # a volume may get files during a rehearsal
         risks += describe_data_left_behind(snapshot, stack, prune=prune, empty=() if rehearses else empty)
-    risks += reasons_from_newer_changes(entry, services_changed_since(snapshot, entry, stack, prune=prune))
+    risks += overwrite_risks(entry, services_changed_since(snapshot, entry, stack, prune=prune))
     if risks or uses:
         history, held = (
             ReleaseHistory(snapshot, name, ids),
@@ -134,9 +140,9 @@ def _begin_request(
         history.record_manual_changes(now)
         history.set_contents(held, stack)
         hold_for_approval(snapshot, entry, held, risks, uses)
-        return Submitted(history.commits(candidates.add_rehearsal_record(snapshot, held)), held)
+        return SubmittedRelease(history.commits(candidates.add_rehearsal_record(snapshot, held)), held)
     if rehearses:
-        return rehearsals.begin(snapshot, stack, options, now, ids)
+        return rehearsals.begin_rehearsal(snapshot, stack, options, now, ids)
     if request.rehearse.only:
         raise FailedPrecondition(f'stack "{name}" does not run yet, so there is nothing to rehearse on')
     if asks_rehearsal:
@@ -144,7 +150,9 @@ def _begin_request(
     return made
 
 
-def store_request(ledger: Ledger, request: StackRequest, made: Submitted, ids: IdSource) -> Submitted:
+def store_request(
+    ledger: RequestLedger, request: StackRequest, made: SubmittedRelease, ids: IdSource
+) -> SubmittedRelease:
     """Links the request to the release or rehearsal in `made`, and returns `made` with transactions that also store the
     request."""
     if made.release.HasField("rehearsal"):
@@ -152,7 +160,7 @@ def store_request(ledger: Ledger, request: StackRequest, made: Submitted, ids: I
     else:
         request.release = made.release.number
     if not made.is_new:
-        move(request, StackRequest.CAUSE_NO_CHANGE)
+        move_to_next_stage(request, StackRequest.CAUSE_NO_CHANGE)
     return made._replace(commits=ledger.commits(ids, made.commits))
 
 
@@ -162,30 +170,30 @@ def record_refused_deployment(
     """Returns the changes that record a refused deployment as a failed request, for the stack's history.
 
     The request supersedes no other one. Nothing is recorded for a stack without releases."""
-    ledger = Ledger(snapshot, name)
-    move(ledger.add(StackRequest.TRIGGER_DEPLOY, options, now), StackRequest.CAUSE_REFUSED, reason)
+    ledger = RequestLedger(snapshot, name)
+    move_to_next_stage(ledger.add(StackRequest.TRIGGER_DEPLOY, options, now), StackRequest.CAUSE_REFUSED, reason)
     return [*chain(*ledger.commits(ids))] if snapshot.releases.named(name) else []
 
 
 def _new_or_retried_request(
-    ledger: Ledger, trigger: StackRequest.Trigger.ValueType, options: ReleaseOptions, now: float
+    ledger: RequestLedger, trigger: StackRequest.Trigger.ValueType, options: ReleaseOptions, now: float
 ) -> StackRequest:
     if trigger == StackRequest.TRIGGER_PUSH:
         return ledger.newest_push
     if not (failed := ledger.get(options.request)).HasField("retry_at"):
         return ledger.add(trigger, options, now)
-    move(failed, StackRequest.CAUSE_ATTEMPT_BEGAN)
-    record_base(ledger.snapshot, ledger.name, failed)  # an image update begins with the stack as it is now
+    move_to_next_stage(failed, StackRequest.CAUSE_ATTEMPT_BEGAN)
+    record_spec_checksums(ledger.snapshot, ledger.name, failed)  # an image update begins with the stack as it is now
     return failed
 
 
-def _supersede_earlier_requests(ledger: Ledger, request: StackRequest, names: set[str], *, prune: bool) -> None:
+def _supersede_earlier_requests(ledger: RequestLedger, request: StackRequest, names: set[str], *, prune: bool) -> None:
     """Ends the earlier requests for the same services. A request that prunes overlaps with every other request."""
 
     def overlaps(earlier: Release) -> bool:
         return prune or bool(earlier.pruning) or any(spec.name in names for spec in earlier.contents.services)
 
     ledger.supersede(overlaps, ledger.reason_for_superseding(request))
-    is_ahead = request.trigger not in UNATTENDED and is_unsubmitted(ledger.newest_push)
-    if is_ahead and (prune or may_release(ledger.snapshot, ledger.source, names)):
-        move(ledger.newest_push, StackRequest.CAUSE_OVERTAKEN, "a user has deployed the stack since")
+    is_ahead = request.trigger not in UNATTENDED and awaits_files(ledger.newest_push)
+    if is_ahead and (prune or push_may_deploy_services(ledger.snapshot, ledger.source, names)):
+        move_to_next_stage(ledger.newest_push, StackRequest.CAUSE_OVERTAKEN, "a user has deployed the stack since")

@@ -6,12 +6,12 @@ from swarm.basics.names import some_of
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release, StackRequest
 
-from orchestrator.core.controllers.progress import measure
+from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.audit import AuditLog
 from orchestrator.features.delivery.clones import rehearsals
-from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.requests.ledger import RequestLedger
 from orchestrator.features.delivery.requests.states import release_or_rehearsal_of
 
 
@@ -19,7 +19,7 @@ def describe_requests(snapshot: Snapshot, name: str, now: float, audit: AuditLog
     """Yields the stack's deployments and rollbacks, the newest first, with details of what they wait for.
 
     A stored request without a stage is left out, because its release and rehearsal are gone."""
-    for request in reversed(Ledger(snapshot, name).requests):
+    for request in reversed(RequestLedger(snapshot, name).requests):
         record = release_or_rehearsal_of(snapshot, name, request)
         if record and request.stage == StackRequest.STAGE_REHEARSING:
             request.detail = rehearsals.describe_progress(snapshot, record, now)
@@ -40,7 +40,11 @@ def _describe_wait(snapshot: Snapshot, release: Release, now: float) -> str:
         return f"waits for job {release.awaited[-1]}" if release.awaited else "".join(release.steps[-1:]).strip()
     for entry in release.services:
         service = snapshot.services.get(entry.id)
-        if service and entry.decides and measure(snapshot, service, entry.before, now).outcome != OUTCOME_CONVERGED:
+        if (
+            service
+            and entry.decides
+            and measure_rollout(snapshot, service, entry.before, now).outcome != OUTCOME_CONVERGED
+        ):
             reason = stall_reason(snapshot, service, now)
             return f"waits for {entry.name}" + (reason and f" ({reason})")
     return ""

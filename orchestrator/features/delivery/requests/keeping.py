@@ -9,20 +9,22 @@ from contextlib import suppress
 from swarm.basics.errors import Conflict, NotFound, OutcomeUnknown, Unavailable
 
 from orchestrator.core.store import kinds
-from orchestrator.features.delivery.releases.carrying import IDLE_PAUSE, ReleaseRunner
-from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.releases.runner import IDLE_PAUSE, ReleaseRunner
+from orchestrator.features.delivery.requests.ledger import RequestLedger
 from orchestrator.stacks.states import OPEN_STAGES
 
 
-async def keep_requests(runner: ReleaseRunner) -> None:
+async def keep_request_stages_current(runner: ReleaseRunner) -> None:
     """Stores the current stage of each open request when releases, stacks or sources change. Runs until cancelled.
 
-    Readers need not wait for this loop, because a `Ledger` computes the current stages itself."""
+    Readers need not wait for this loop, because a `RequestLedger` computes the current stages itself."""
     with runner.store.changes(kinds.RELEASE, kinds.STACK, kinds.SOURCE) as watch:
         async for _ in watch:
             for stack in runner.store.snapshot().table(kinds.STACK):
                 if any(each.stage in OPEN_STAGES for each in stack.requests):
                     async with runner.writing:
                         with suppress(Conflict, NotFound, OutcomeUnknown, Unavailable):  # the next round repeats it
-                            await runner.commit(Ledger(runner.store.snapshot(), stack.spec.name).commits(runner.ids))
+                            await runner.commit(
+                                RequestLedger(runner.store.snapshot(), stack.spec.name).commits(runner.ids)
+                            )
             await asyncio.sleep(IDLE_PAUSE)

@@ -1,7 +1,7 @@
 """Holds the requests of one stack, and keeps them up to date with its releases. Pure.
 
 A *request* is one numbered deployment, Git push, image update or rollback. Every change of a request goes through a
-`Ledger`.
+`RequestLedger`.
 """
 
 from collections.abc import Callable, Collection
@@ -17,20 +17,20 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.features.delivery.releases import candidates
-from orchestrator.features.delivery.releases.history import Commits, changes_to_save, stack_changes
+from orchestrator.features.delivery.releases.history import Commits, changes_to_save, changes_to_save_stack
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import pushes
-from orchestrator.features.delivery.requests.bases import record_base
-from orchestrator.features.delivery.requests.states import is_unsubmitted, move, update_from_outcome
+from orchestrator.features.delivery.requests.bases import record_spec_checksums
+from orchestrator.features.delivery.requests.states import awaits_files, move_to_next_stage, update_stage_from_outcome
 from orchestrator.stacks.states import OPEN_STAGES
 
 KEPT_REQUESTS = 20  # the newest of each stack, besides the open ones
 
 
-class Ledger:
+class RequestLedger:
     """A working copy of one stack's requests (deployments and rollbacks) and Git source, up to date with its releases.
 
-    Callers change `requests` with `move`, and edit `source`. They then store the result with `commits`.
+    Callers change `requests` with `move_to_next_stage`, and edit `source`. They then store the result with `commits`.
 
     `running` has the ids of the source's deployments whose processes still run, if the caller knows them."""
 
@@ -55,8 +55,8 @@ class Ledger:
         made = StackRequest(trigger=trigger, created_at=timestamp(now), user=options.user, commit=options.commit)
         made.number = 1 + max((each.number for each in self.requests), default=0)
         made.author.MergeFrom(options.author(trigger))
-        move(made, StackRequest.CAUSE_ATTEMPT_BEGAN)
-        record_base(self.snapshot, self.name, made)
+        move_to_next_stage(made, StackRequest.CAUSE_ATTEMPT_BEGAN)
+        record_spec_checksums(self.snapshot, self.name, made)
         self.requests.append(made)
         return made
 
@@ -69,7 +69,7 @@ class Ledger:
 
         `commits` then ends the request of that rehearsal too."""
         for rehearsal in map(copy_of, filter(is_superseded, open_rehearsals(self.snapshot, self.name))):
-            candidates.fail(rehearsal, Conflict(reason))
+            candidates.end_rehearsal_with_error(rehearsal, Conflict(reason))
             self._ended.append(Update(rehearsal))
 
     def commits(self, ids: IdSource, decided: Commits | None = None) -> Commits:
@@ -87,7 +87,7 @@ class Ledger:
                 or self.requests[-1].number - each.number < KEPT_REQUESTS
             ):
                 stack.requests.append(each)
-        changes = [*last, *self._ended, *stack_changes(after, self.name, stack, ids)]
+        changes = [*last, *self._ended, *changes_to_save_stack(after, self.name, stack, ids)]
         if source.id:
             changes += changes_to_save(after.get(kinds.SOURCE, source.id), source)
         return list(filter(None, [*earlier, merge_changes(changes)]))
@@ -96,11 +96,11 @@ class Ledger:
         for request in self.requests:
             # Once a later request exists, a failed rehearsal is not judged again.
             if request.stage != StackRequest.STAGE_FAILED or request.release or request is self.requests[-1]:
-                update_from_outcome(snapshot, self.name, request)
+                update_stage_from_outcome(snapshot, self.name, request)
             if request.trigger == StackRequest.TRIGGER_PUSH and request is not self.newest_push:
                 request.ClearField("retry_at")
-                if is_unsubmitted(request):
-                    move(request, StackRequest.CAUSE_OVERTAKEN, "its commit is no longer the newest")
-            if request.release or not (request.stage in OPEN_STAGES or is_unsubmitted(request)):
+                if awaits_files(request):
+                    move_to_next_stage(request, StackRequest.CAUSE_OVERTAKEN, "its commit is no longer the newest")
+            if request.release or not (request.stage in OPEN_STAGES or awaits_files(request)):
                 request.ClearField("base")
-        pushes.derive_deployments(snapshot, self.source, self.get, self._running)
+        pushes.update_deployments_from_requests(snapshot, self.source, self.get, self._running)

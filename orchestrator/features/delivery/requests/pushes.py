@@ -14,8 +14,12 @@ from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.stacks_pb2 import StackRequest as Request
 
 from orchestrator.core.store import Snapshot
-from orchestrator.core.teams.sources import IMAGES_PREFIX, user_of
-from orchestrator.features.delivery.requests.states import UNSUBMITTED, move, with_shared_outcome
+from orchestrator.core.teams.sources import IMAGES_PREFIX, user_name_of_source
+from orchestrator.features.delivery.requests.states import (
+    UNSUBMITTED,
+    move_to_next_stage,
+    with_outcome_of_identical_release,
+)
 from orchestrator.stacks.states import has_outcome, has_served
 
 KEPT_ROLLED_BACK = 500
@@ -37,7 +41,7 @@ def is_open(deployment: Deployment) -> bool:
     return deployment.state in _OPEN or bool(deployment.waiting_request)
 
 
-def derive_deployments(
+def update_deployments_from_requests(
     snapshot: Snapshot, source: Source, request_of: Callable[[int], Request], running: Collection[str] | None
 ) -> None:
     """Updates the source's deployments in place from their requests.
@@ -47,13 +51,15 @@ def derive_deployments(
     for index, deployment in enumerate(source.status.deployments):
         request, has_process = request_of(deployment.request), running is None or deployment.id in running
         if request.stage in UNSUBMITTED and deployment.state in _OPEN and not has_process:
-            move(request, Request.CAUSE_INTERRUPTED, "it was interrupted")
+            move_to_next_stage(request, Request.CAUSE_INTERRUPTED, "it was interrupted")
         if deployment.state == Deployment.BUILDING and has_process and (request.release or request.rehearsal_id):
             continue  # its certificate must work until its process exits
         deployment.ClearField("retry_at")
         is_final = index or deployment.state == Deployment.ROLLED_BACK or deployment.release not in (0, *releases)
         if request.number and (is_open(deployment) or not is_final):
-            _update_from_request(snapshot, source, deployment, with_shared_outcome(snapshot, source.spec.name, request))
+            _update_from_request(
+                snapshot, source, deployment, with_outcome_of_identical_release(snapshot, source.spec.name, request)
+            )
     if source.status.deployments:
         _mark_served_or_superseded(source, releases)
 
@@ -129,11 +135,13 @@ def _remember_rolled_back_inputs(source: Source, deployment: Deployment) -> None
         del source.status.rolled_back[:-KEPT_ROLLED_BACK]
 
 
-def may_release(snapshot: Snapshot, source: Source, names: Collection[str]) -> bool:
+def push_may_deploy_services(snapshot: Snapshot, source: Source, names: Collection[str]) -> bool:
     """Whether a commit that is not built yet may deploy one of the services in `names`.
 
     The managers have not seen its Compose files, so they assume that it has the services of the source's last
     release."""
-    own = [each for each in snapshot.releases.of_stack(source.spec.name) if each.actor.user == user_of(source)]
+    own = [
+        each for each in snapshot.releases.of_stack(source.spec.name) if each.actor.user == user_name_of_source(source)
+    ]
     named = {each.name for release in own[-1:] for each in release.services or release.contents.services}
     return source.spec.prune or not named or not named.isdisjoint(names)

@@ -23,16 +23,16 @@ from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.update_status import is_automatic_rollback
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.features.delivery.releases import beginning
-from orchestrator.features.delivery.releases.beginning import Submitted
+from orchestrator.features.delivery.releases.beginning import SubmittedRelease
 from orchestrator.features.delivery.releases.contents import by_name, capture_stack
 from orchestrator.features.delivery.releases.history import ReleaseHistory
 from orchestrator.features.delivery.releases.options import ReleaseOptions
-from orchestrator.features.delivery.releases.outcomes import is_broken, is_converged_and_stable
+from orchestrator.features.delivery.releases.outcomes import is_converged_and_stable, is_service_broken
 from orchestrator.features.delivery.releases.rollbacks import options_for_undoing
 from orchestrator.features.delivery.requests.deploying import store_request
-from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.requests.ledger import RequestLedger
 from orchestrator.features.delivery.requests.pushes import record_rollback
-from orchestrator.features.delivery.requests.states import release_or_rehearsal_of, with_shared_outcome
+from orchestrator.features.delivery.requests.states import release_or_rehearsal_of, with_outcome_of_identical_release
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_ever_served, has_failed, has_outcome, has_served
 
@@ -60,7 +60,7 @@ def roll_back(
     crosses_one_way: bool = False,
     if_failed: bool = False,
     empty: Collection[str] = (),
-) -> Submitted:
+) -> SubmittedRelease:
     """Rolls the stack back to release `number`. With 0, it returns to the previous successful release. Raises
     SwarmError.
 
@@ -68,10 +68,10 @@ def roll_back(
     volumes that are known to have no files."""
     if number and if_failed:
         raise InvalidArgument("--if-failed returns to what ran before the failed release; give it without --to")
-    beginning.check_size(snapshot, Stack(name))
+    beginning.check_stack_size(snapshot, Stack(name))
     if stack_named(snapshot, name).removing:
         raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
-    ledger, history = Ledger(snapshot, name), ReleaseHistory(snapshot, name, ids)
+    ledger, history = RequestLedger(snapshot, name), ReleaseHistory(snapshot, name, ids)
     target, undoes_last, is_declined = _choose_rollback_target(
         ledger, history, number, options.user, now, if_failed=if_failed
     )
@@ -85,7 +85,7 @@ def roll_back(
         lambda each: is_declined and each.actor.user == options.user, ledger.reason_for_superseding(request)
     )
     if target is None:
-        made = unchanged_result(snapshot, name)
+        made = nothing_rolled_back_result(snapshot, name)
     else:
         options = _check_one_way_releases(history, target, options, is_allowed=crosses_one_way or dry_run)
         made = beginning.roll_back(history, target, options, now, dry_run=dry_run, empty=empty)
@@ -105,7 +105,7 @@ class _TargetChoice(NamedTuple):
 
 
 def _choose_rollback_target(
-    ledger: Ledger, history: ReleaseHistory, number: int, user: str, now: float, *, if_failed: bool
+    ledger: RequestLedger, history: ReleaseHistory, number: int, user: str, now: float, *, if_failed: bool
 ) -> _TargetChoice:
     """Chooses the release to return to. `number` is 0 if the user has named none. Raises SwarmError.
 
@@ -139,25 +139,27 @@ def _check_one_way_releases(
     return replace(options, warnings=[*options.warnings, risk])
 
 
-def _last_request_of(ledger: Ledger, user: str) -> StackRequest:
+def _last_request_of(ledger: RequestLedger, user: str) -> StackRequest:
     """Returns the user's last request, or an empty one if there is none."""
     return next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
 
 
-def _is_last_deployer(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
+def _is_last_deployer(ledger: RequestLedger, history: ReleaseHistory, user: str) -> bool:
     """Whether the user's last request is a deployment, and that deployment made the stack's last release."""
     own, last = _last_request_of(ledger, user), history.last
     return (own.trigger, own.release) == (StackRequest.TRIGGER_DEPLOY, last.number) and not last.restores
 
 
-def _is_last_release_own_and_unsuccessful(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
+def _is_last_release_own_and_unsuccessful(ledger: RequestLedger, history: ReleaseHistory, user: str) -> bool:
     """Whether the last release is the user's last deployment, and has failed or has no outcome yet."""
     last = history.last
     is_unserved = not has_outcome(last) or (last.state == stacks.RELEASE_STATE_FAILED and not has_ever_served(last))
     return is_unserved and _is_last_deployer(ledger, history, user)
 
 
-def _should_change_nothing(ledger: Ledger, history: ReleaseHistory, user: str, now: float, *, if_failed: bool) -> bool:
+def _should_change_nothing(
+    ledger: RequestLedger, history: ReleaseHistory, user: str, now: float, *, if_failed: bool
+) -> bool:
     """Whether a rollback that names no release must leave the stack as it is.
 
     That is so if another command has superseded the user's deployment, or if the user's failed deployment left nothing
@@ -175,14 +177,14 @@ def _should_change_nothing(ledger: Ledger, history: ReleaseHistory, user: str, n
     )
 
 
-def _follows_own_failed_deployment(ledger: Ledger, history: ReleaseHistory, user: str, now: float) -> bool:
+def _follows_own_failed_deployment(ledger: RequestLedger, history: ReleaseHistory, user: str, now: float) -> bool:
     """Whether this rollback is the second half of a script's `deploy || rollback`, and the failed deployment left nothing
     to undo.
 
     The rollback must then change nothing. It becomes the user's last request, so a second rollback does take effect."""
     own = _last_request_of(ledger, user)
     if record := release_or_rehearsal_of(ledger.snapshot, ledger.name, own):
-        own = with_shared_outcome(ledger.snapshot, ledger.name, own)
+        own = with_outcome_of_identical_release(ledger.snapshot, ledger.name, own)
     if own.trigger != StackRequest.TRIGGER_DEPLOY or own.stage not in _FAILURES:
         return False
     if own.release == history.last.number:
@@ -249,7 +251,7 @@ def _default_rollback_target(history: ReleaseHistory, now: float, *, undoes_last
         # It may never finish while a service that it has kept is broken.
         return (
             _target_of_partial_rollback(history, current)
-            if any(is_broken(history.snapshot, each, now) for each in kept)
+            if any(is_service_broken(history.snapshot, each, now) for each in kept)
             else None
         )
     running = capture_stack(history.snapshot, history.name).services
@@ -300,7 +302,7 @@ def _has_same_task_specs(release: Release, specs: Iterable[ServiceSpec]) -> bool
     return own == others
 
 
-def unchanged_result(snapshot: Snapshot, name: str) -> Submitted:
+def nothing_rolled_back_result(snapshot: Snapshot, name: str) -> SubmittedRelease:
     """Returns the result of a rollback that changes nothing.
 
     A result whose `restores` is its own number tells the client that nothing was rolled back."""
@@ -308,4 +310,4 @@ def unchanged_result(snapshot: Snapshot, name: str) -> Submitted:
     del last.warnings[:]
     if last.source != _AUTOMATIC and (has_outcome(last) or not last.restores):
         last.restores = last.number
-    return Submitted([], last, is_new=False)
+    return SubmittedRelease([], last, is_new=False)

@@ -3,9 +3,9 @@
 QUEUED → BUILDING → REHEARSING → RELEASING → SERVED        it may skip stages, and be WAITING before its release
 
 A request is one deployment, push, image update or rollback of a stack. Its *stage* says how far it has come, and a *cause* is
-an event that may change the stage. `update_from_outcome` finds the cause in the request's rehearsal or release.
+an event that may change the stage. `update_stage_from_outcome` finds the cause in the request's rehearsal or release.
 
-The table `RULES` has one rule for each cause, and `move` applies it. A rule has these fields:
+The table `RULES` has one rule for each cause, and `move_to_next_stage` applies it. A rule has these fields:
 
 * `stage` is the request's next stage.
 * `after` lists the stages in which the cause applies. By default these are the open ones, QUEUED to RELEASING.
@@ -75,7 +75,7 @@ RULES = {
 }
 
 
-def move(request: Request, cause: Cause, detail: str = "", at: float = 0.0) -> None:
+def move_to_next_stage(request: Request, cause: Cause, detail: str = "", at: float = 0.0) -> None:
     """Moves the request to the stage that `RULES` gives for `cause`, and schedules a retry if the rule allows one.
 
     It edits the request in place. The retry's delay starts at the wall-clock time `at`. Repeating a cause changes only
@@ -94,7 +94,7 @@ def move(request: Request, cause: Cause, detail: str = "", at: float = 0.0) -> N
         request.detail = detail[:MAX_ERROR]
 
 
-def is_unsubmitted(request: Request) -> bool:
+def awaits_files(request: Request) -> bool:
     """Whether the request is queued, building, or waiting for a retry.
 
     The managers then do not have the files of its next attempt yet."""
@@ -108,17 +108,19 @@ def release_or_rehearsal_of(snapshot: Snapshot, name: str, request: Request) -> 
     return snapshot.releases.get(request.rehearsal_id)
 
 
-def update_from_outcome(snapshot: Snapshot, name: str, request: Request) -> None:
+def update_stage_from_outcome(snapshot: Snapshot, name: str, request: Request) -> None:
     """Updates the request's stage from the current state of its rehearsal or release."""
     if (rehearsal := snapshot.releases.get(request.rehearsal_id)) and has_served(rehearsal):
         request.release = rehearsal.rehearsal.released_as
     if record := release_or_rehearsal_of(snapshot, name, request):
-        move(request, _cause_from_record(snapshot, record), record.error, seconds_of(record.meta.updated_at))
+        move_to_next_stage(
+            request, _cause_from_record(snapshot, record), record.error, seconds_of(record.meta.updated_at)
+        )
     elif request.stage in OPEN_STAGES and request.stage not in UNSUBMITTED:
-        move(request, Request.CAUSE_OVERTAKEN, "the stack's history no longer has it")
+        move_to_next_stage(request, Request.CAUSE_OVERTAKEN, "the stack's history no longer has it")
 
 
-def with_shared_outcome(snapshot: Snapshot, name: str, request: Request) -> Request:
+def with_outcome_of_identical_release(snapshot: Snapshot, name: str, request: Request) -> Request:
     """Returns a copy of the request. If the request changed nothing, the copy has the stage of the release that
     deployed the same files.
 
@@ -126,7 +128,7 @@ def with_shared_outcome(snapshot: Snapshot, name: str, request: Request) -> Requ
     found = deepcopy(request)
     if found.stage == Request.STAGE_UNCHANGED:
         found.stage = Request.STAGE_RELEASING
-        update_from_outcome(snapshot, name, found)
+        update_stage_from_outcome(snapshot, name, found)
     return found
 
 

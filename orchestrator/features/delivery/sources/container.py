@@ -32,7 +32,7 @@ class Mount(NamedTuple):
     mode: str  # "ro" or "rw"
 
 
-class View(NamedTuple):
+class WorkspaceView(NamedTuple):
     """The parts of a workspace (a Git checkout with its cache) that are mounted in a sandbox, and the sandbox's working
     directory."""
 
@@ -40,9 +40,9 @@ class View(NamedTuple):
     directory: str
 
 
-NOTHING = View((), "/tmp")
-WHOLE = View((Mount(WORKSPACE_ON_HOST, limits.WORKSPACE, "rw"),), limits.FILES)
-ONLY_FILES = View((Mount(f"{WORKSPACE_ON_HOST}/files", "/checkout", "ro"),), "/checkout")
+NOTHING = WorkspaceView((), "/tmp")
+WHOLE = WorkspaceView((Mount(WORKSPACE_ON_HOST, limits.WORKSPACE, "rw"),), limits.FILES)
+ONLY_FILES = WorkspaceView((Mount(f"{WORKSPACE_ON_HOST}/files", "/checkout", "ro"),), "/checkout")
 
 
 def launch_settings(container: Mapping[str, Any], host: str, ports: Iterable[int]) -> dict[str, Any]:
@@ -66,7 +66,7 @@ def launch_settings(container: Mapping[str, Any], host: str, ports: Iterable[int
 
 
 def oci_spec(
-    id_: str, command: Sequence[str], variables: Sequence[str], shown: Iterable[str], view: View
+    id_: str, command: Sequence[str], variables: Sequence[str], shown: Iterable[str], view: WorkspaceView
 ) -> dict[str, Any]:
     """The OCI configuration of a sandbox. `shown` has the paths of the host that the container sees, if they exist."""
     rlimits = {"CORE": 0, "DATA": limits.MAX_DATA_BYTES, "FSIZE": limits.MAX_FILE_BYTES, "NPROC": limits.MAX_PROCESSES}

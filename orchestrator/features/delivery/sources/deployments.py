@@ -17,12 +17,12 @@ from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.stacks_pb2 import StackRequest
 from swarm.v1.teams_pb2 import Team
 
-from orchestrator.core.teams.sources import user_of
+from orchestrator.core.teams.sources import user_name_of_source
 from orchestrator.features.delivery.releases.history import MAX_ERROR
 from orchestrator.features.delivery.releases.options import ReleaseOptions
-from orchestrator.features.delivery.requests.ledger import Ledger
-from orchestrator.features.delivery.requests.states import is_unsubmitted, move
-from orchestrator.features.delivery.sources.repository import Polled
+from orchestrator.features.delivery.requests.ledger import RequestLedger
+from orchestrator.features.delivery.requests.states import awaits_files, move_to_next_stage
+from orchestrator.features.delivery.sources.repository import PollResult
 from orchestrator.validation.sources import DEFAULT_INTERVAL
 
 KEPT_DEPLOYMENTS = 10
@@ -33,7 +33,7 @@ _CAUSES = {  # by the exit code; invalid files stay invalid, so they are not ret
 }
 
 
-def is_due(source: Source, now: float) -> bool:
+def is_deployment_due(source: Source, now: float) -> bool:
     """Whether the newest commit must be deployed even if it is not new.
 
     That is so for the first deployment, after `source sync` or a change of settings, after an interruption, and when a
@@ -44,14 +44,14 @@ def is_due(source: Source, now: float) -> bool:
     return last.HasField("retry_at") and seconds_of(last.retry_at) <= now
 
 
-def next_poll(source: Source, last: float) -> float:
+def next_poll_time(source: Source, last: float) -> float:
     """The time of the source's next poll, if the last one was at `last`. Both are wall-clock times."""
     regular = last + (seconds_of(source.spec.interval) or DEFAULT_INTERVAL)
     retry = seconds_of(next(iter(source.status.deployments), Deployment()).retry_at)
     return min(regular, retry) if retry and not source.status.error else regular
 
 
-def record_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None:
+def record_poll(ledger: RequestLedger, polled: PollResult, new_id: str, now: float) -> None:
     """Records the result of a poll in the source.
 
     Adds a deployment with the id `new_id` if the files have changed or a deployment is due."""
@@ -60,10 +60,12 @@ def record_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None
     status.known_hosts = polled.known_hosts or status.known_hosts
     status.head = polled.commit or status.head
     inputs, last = _inputs_digest(source.spec, polled.tree), next(iter(status.deployments), Deployment())
-    if not polled.tree or not (is_due(source, now) or inputs != last.inputs):
+    if not polled.tree or not (is_deployment_due(source, now) or inputs != last.inputs):
         return
-    if is_unsubmitted(request) and (last.inputs, last.generation) == (inputs, source.spec.generation):
-        move(request, StackRequest.CAUSE_ATTEMPT_BEGAN, last.error if last.state == Deployment.FAILED else "")
+    if awaits_files(request) and (last.inputs, last.generation) == (inputs, source.spec.generation):
+        move_to_next_stage(
+            request, StackRequest.CAUSE_ATTEMPT_BEGAN, last.error if last.state == Deployment.FAILED else ""
+        )
         request.commit = polled.commit
         if last.state == Deployment.FAILED:  # a retry takes the place of its failure
             del status.deployments[0]
@@ -72,7 +74,7 @@ def record_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None
         outdated = {each.rehearsal_id for each in status.deployments if each.inputs != inputs}
         ledger.supersede(lambda each: each.id in outdated, f"commit {polled.commit[:7]} was pushed")
         team = (ledger.snapshot.teams.get(source.team_id) or Team()).spec.name
-        options = ReleaseOptions(commit=polled.commit, team=team, actor=Actor(user=user_of(source)))
+        options = ReleaseOptions(commit=polled.commit, team=team, actor=Actor(user=user_name_of_source(source)))
         request = ledger.add(StackRequest.TRIGGER_PUSH, options, now)
     new = Deployment(id=new_id, request=request.number, commit=polled.commit, inputs=inputs, subject=polled.subject)
     new.state, new.generation, new.after_index = Deployment.QUEUED, source.spec.generation, ledger.snapshot.index
@@ -80,11 +82,11 @@ def record_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None
     status.deployments.insert(0, new)
     del status.deployments[KEPT_DEPLOYMENTS:]
     if inputs in status.rolled_back:
-        move(request, StackRequest.CAUSE_UNDONE, "the same files were rolled back before")
+        move_to_next_stage(request, StackRequest.CAUSE_UNDONE, "the same files were rolled back before")
         return
     status.log, status.log_skipped = "", 0
     if polled.refusal:
-        move(request, StackRequest.CAUSE_REFUSED, polled.refusal)
+        move_to_next_stage(request, StackRequest.CAUSE_REFUSED, polled.refusal)
 
 
 def _inputs_digest(spec: SourceSpec, tree: str) -> str:
@@ -92,7 +94,7 @@ def _inputs_digest(spec: SourceSpec, tree: str) -> str:
     return hashlib.sha256(json.dumps(read).encode()).hexdigest()[:32]
 
 
-def record_exit(ledger: Ledger, code: int, error: str, now: float) -> None:
+def record_exit(ledger: RequestLedger, code: int, error: str, now: float) -> None:
     """Records that the process of the newest deployment has exited.
 
     Changes nothing if the process has already submitted the stack to the managers."""
@@ -102,4 +104,4 @@ def record_exit(ledger: Ledger, code: int, error: str, now: float) -> None:
             request.release = max((each.number for each in ledger.snapshot.releases.named(ledger.name)), default=0)
         else:
             ledger.source.status.log += f"Error: {error}\n"
-        move(request, _CAUSES.get(code, StackRequest.CAUSE_BUILD_FAILED), error, now)
+        move_to_next_stage(request, _CAUSES.get(code, StackRequest.CAUSE_BUILD_FAILED), error, now)

@@ -29,12 +29,12 @@ from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, Store, Transactions, copy_of, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.watch import Events
-from orchestrator.features.delivery.requests.ledger import Ledger
-from orchestrator.features.delivery.requests.states import FIRST_RETRY, move
+from orchestrator.features.delivery.requests.ledger import RequestLedger
+from orchestrator.features.delivery.requests.states import FIRST_RETRY, move_to_next_stage
 from orchestrator.features.delivery.sources import deployments
 from orchestrator.features.delivery.sources.budget import Workspaces
-from orchestrator.features.delivery.sources.repository import Polled
-from orchestrator.features.delivery.sources.workers import Workers
+from orchestrator.features.delivery.sources.repository import PollResult
+from orchestrator.features.delivery.sources.workers import SourceProcesses
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 
 MAX_DEPLOYMENTS = 2  # at once; each team has at most one, so that its long build does not stop the others
@@ -49,7 +49,7 @@ class SourceFollower:
     transactions: Transactions
     clock: Clock
     ids: IdSource
-    workers: Workers
+    workers: SourceProcesses
     workspaces: Workspaces
 
     def __post_init__(self) -> None:
@@ -118,7 +118,7 @@ class SourceFollower:
         if polled.commit != running.commit:
             return False
 
-        def join(ledger: Ledger) -> None:
+        def join(ledger: RequestLedger) -> None:
             for each in (status := ledger.source.status).deployments:
                 if each.id == running.id and each.state != SourceDeployment.SUPERSEDED:
                     each.generation = status.generation = source.spec.generation
@@ -127,7 +127,7 @@ class SourceFollower:
         joined = await self._edit_ledger(source.id, join)
         return joined is not None and joined.status.generation == source.spec.generation
 
-    async def _edit_ledger(self, source_id: str, edit: Callable[[Ledger], None]) -> Source | None:
+    async def _edit_ledger(self, source_id: str, edit: Callable[[RequestLedger], None]) -> Source | None:
         """Applies `edit` to a working copy of the source and its stack's requests, and commits that, with retries after
         conflicts.
 
@@ -136,7 +136,7 @@ class SourceFollower:
             snapshot = self.store.snapshot()
             if (stored := snapshot.table(kinds.SOURCE).get(source_id)) is None:
                 return None
-            edit(ledger := Ledger(snapshot, stored.spec.name, self._running))
+            edit(ledger := RequestLedger(snapshot, stored.spec.name, self._running))
             with suppress(AlreadyExists, Conflict, NotFound):
                 for changes in ledger.commits(self.ids):
                     await self.transactions.commit(changes)
@@ -166,19 +166,19 @@ class SourceFollower:
         It looks again now and then, because a rehearsal or a lost node may call for a retry meanwhile."""
         last, began = self.clock.wall(), self.clock.monotonic()
         while not trigger.is_set() and (source := await self._refresh_source(source_id)):
-            left = deployments.next_poll(source, last) - last - (self.clock.monotonic() - began)
+            left = deployments.next_poll_time(source, last) - last - (self.clock.monotonic() - began)
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left, FIRST_RETRY)):
                     await trigger.wait()
             if left <= FIRST_RETRY:
                 return
 
-    async def _poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
+    async def _poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> PollResult:
         async with self._polls_of[source.team_id], self._polls:
             return await self.workers.poll(source, known_commit, workspace)
 
     async def _poll_and_deploy(self, source: Source, deployment_id: str, workspace: SourceWorkspace) -> None:
-        known_commit = "" if deployments.is_due(source, self.clock.wall()) else source.status.head
+        known_commit = "" if deployments.is_deployment_due(source, self.clock.wall()) else source.status.head
         polled = await self._poll(source, known_commit, workspace)
         noted = await self._edit_ledger(
             source.id, partial(self._record_poll_if_current, source.spec, polled, deployment_id)
@@ -186,8 +186,8 @@ class SourceFollower:
         if noted is None or not _is_newest_deployment(noted, deployment_id, SourceDeployment.QUEUED):
             return
 
-        def start(ledger: Ledger) -> None:
-            move(ledger.newest_push, StackRequest.CAUSE_BUILD_BEGAN, ledger.newest_push.detail)
+        def start(ledger: RequestLedger) -> None:
+            move_to_next_stage(ledger.newest_push, StackRequest.CAUSE_BUILD_BEGAN, ledger.newest_push.detail)
 
         workspace.has_checkout = bool(polled.tree)
         async with AsyncExitStack() as turn:
@@ -200,7 +200,7 @@ class SourceFollower:
             if workspace.has_checkout or await self._fetch_again(started, polled, workspace):
                 await self._deploy(source, deployment_id, workspace)
 
-    async def _fetch_again(self, source: Source, first: Polled, workspace: SourceWorkspace) -> bool:
+    async def _fetch_again(self, source: Source, first: PollResult, workspace: SourceWorkspace) -> bool:
         """Fetches the files again into a workspace that was emptied to save disk space. Returns whether they are the
         same as at the `first` poll.
 
@@ -214,13 +214,13 @@ class SourceFollower:
         )
         return False
 
-    def _record_poll_if_current(self, spec: SourceSpec, polled: Polled, new_id: str, ledger: Ledger) -> None:
+    def _record_poll_if_current(self, spec: SourceSpec, polled: PollResult, new_id: str, ledger: RequestLedger) -> None:
         if ledger.source.spec == spec:  # otherwise this task is about to be cancelled
             deployments.record_poll(ledger, polled, new_id, self.clock.wall())
 
     async def _deploy(self, source: Source, deployment_id: str, workspace: SourceWorkspace) -> None:
         async def on_log(text: str, skipped: int) -> None:
-            def note_log(ledger: Ledger) -> None:
+            def note_log(ledger: RequestLedger) -> None:
                 ledger.source.status.log, ledger.source.status.log_skipped = text, skipped
 
             await self._edit_ledger(source.id, note_log)

@@ -21,16 +21,16 @@ from swarm.v1.sources_pb2 import Source
 from swarm.v1.teams_pb2 import TeamSpec
 
 from orchestrator.core.store import Snapshot
-from orchestrator.core.teams.sources import team_of
+from orchestrator.core.teams.sources import team_of_source
 from orchestrator.features.delivery.sources.container import WHOLE
-from orchestrator.features.delivery.sources.sandbox import Mounted, Sandbox
+from orchestrator.features.delivery.sources.sandbox import MountedWorkspace, Sandbox
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from orchestrator.validation.sources import server_of
 
 FETCH_TIMEOUT = 300.0  # seconds
 
 
-class Polled(NamedTuple):
+class PollResult(NamedTuple):
     commit: str = ""
     tree: str = ""  # empty if no files were written
     subject: str = ""
@@ -39,7 +39,7 @@ class Polled(NamedTuple):
     refusal: str = ""  # why this commit can never be checked out; `tree` is then the commit
 
 
-async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
+async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> PollResult:
     """Asks the repository for its newest commit. If that is new and a workspace is given, writes its files there.
 
     Errors are returned in the result, not raised."""
@@ -50,32 +50,32 @@ async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace:
     try:
         return await _poll_in_sandbox(snapshot, source, known_commit, workspace)
     except SwarmError as error:
-        return Polled(error=str(error))
+        return PollResult(error=str(error))
 
 
 async def _poll_in_sandbox(
     snapshot: Snapshot, source: Source, known_commit: str, workspace: SourceWorkspace | None
-) -> Polled:
+) -> PollResult:
     """Polls the repository from a sandbox. Raises SwarmError."""
     spec, server = source.spec, server_of(source.spec.url)
     job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}
     job |= {"known_hosts": spec.known_hosts or source.status.known_hosts, "known_commit": known_commit}
-    team = team_of(snapshot, source)
+    team = team_of_source(snapshot, source)
     addresses = _allowed_addresses(snapshot, team, await _resolve_host(team, server.host), server.port)
     sandbox = Sandbox(server.host, server.port, addresses)
     sandbox.tunnel = partial(lfs_addresses, snapshot, team, addresses)
     code = None
     try:
         if workspace is not None:
-            sandbox.workspace = Mounted(await workspace.ensure_mounted(), WHOLE)
+            sandbox.workspace = MountedWorkspace(await workspace.ensure_mounted(), WHOLE)
         code = await sandbox.run(f"{__package__}.confined.fetching", job, {}, FETCH_TIMEOUT)
     finally:
         if code != 0 and workspace is not None:  # it may be half written
             workspace.clear()
     last_line = sandbox.output.decode(errors="replace").strip().rpartition("\n")[2]
     if code != 0:
-        return Polled(error=last_line.removeprefix("Error: ") or "the process that fetches it was killed")
-    polled = Polled(**json.loads(last_line))
+        return PollResult(error=last_line.removeprefix("Error: ") or "the process that fetches it was killed")
+    polled = PollResult(**json.loads(last_line))
     if polled.error and sandbox.connection_error:
         return polled._replace(error=f"{sandbox.connection_error} ({polled.error})")
     return polled

@@ -26,7 +26,13 @@ from swarm.host.python import python
 
 import orchestrator
 from orchestrator.features.delivery.sources.confined import limits
-from orchestrator.features.delivery.sources.container import HOST_PATH, NOTHING, View, launch_settings, oci_spec
+from orchestrator.features.delivery.sources.container import (
+    HOST_PATH,
+    NOTHING,
+    WorkspaceView,
+    launch_settings,
+    oci_spec,
+)
 
 MAX_OUTPUT = 32 << 10  # bytes that are kept
 CONNECT_TIMEOUT = 10.0  # seconds
@@ -43,11 +49,11 @@ _KILLED = 128 + signal.SIGKILL  # the exit code
 _PACKAGES = [Path(path) for package in (swarm, orchestrator) for path in package.__path__]
 
 
-class Mounted(NamedTuple):
+class MountedWorkspace(NamedTuple):
     """A Git checkout to mount in a sandbox: the descriptor of its mount namespace, and the parts that the sandbox sees."""
 
     namespace: int
-    view: View
+    view: WorkspaceView
 
 
 @dataclass(eq=False)
@@ -59,7 +65,7 @@ class Sandbox:
     host: str
     port: int
     addresses: Sequence[str]
-    workspace: Mounted | None = None
+    workspace: MountedWorkspace | None = None
     tunnel: Callable[[str, int], Awaitable[Sequence[str]]] | None = None  # the addresses of another host and port
     output: bytes = b""  # the end of stdout and stderr so far
     skipped: int = 0  # bytes before `output`

@@ -18,10 +18,10 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 from orchestrator.core.identity.authority import Subject
 from orchestrator.core.identity.signing import sign
 from orchestrator.core.store import Store
-from orchestrator.core.teams.sources import user_of
+from orchestrator.core.teams.sources import user_name_of_source
 from orchestrator.features.delivery.sources.container import ONLY_FILES
-from orchestrator.features.delivery.sources.repository import Polled, poll
-from orchestrator.features.delivery.sources.sandbox import Mounted, Sandbox
+from orchestrator.features.delivery.sources.repository import PollResult, poll
+from orchestrator.features.delivery.sources.sandbox import MountedWorkspace, Sandbox
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 
 DEPLOY_TIMEOUT = 3600.0  # seconds for all builds; also the validity of the certificate
@@ -31,8 +31,8 @@ MAX_ERROR_BYTES = 8 << 10
 type OnLog = Callable[[str, int], Awaitable[object]]  # gets the end of the output, and the number of bytes before it
 
 
-class Workers(Protocol):
-    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
+class SourceProcesses(Protocol):
+    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> PollResult:
         """Polls the repository, and checks a new commit out into `workspace`. Without one, it only finds the newest
         commit."""
 
@@ -43,21 +43,21 @@ class Workers(Protocol):
 
 
 @dataclass
-class ConfinedWorkers:
+class SandboxedSourceProcesses:
     """Polls and deploys in sandboxes. `cluster_port` returns this manager's own address."""
 
     store: Store
     clock: Clock
     cluster_port: Callable[[], tuple[str, int]]
 
-    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
+    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> PollResult:
         return await poll(self.store.snapshot(), source, known_commit, workspace)
 
     async def deploy(
         self, source: Source, deployment_id: str, workspace: SourceWorkspace, on_log: OnLog
     ) -> tuple[int, str]:
         address, port = self.cluster_port()
-        sandbox = Sandbox("127.0.0.1", port, [address], Mounted(await workspace.ensure_mounted(), ONLY_FILES))
+        sandbox = Sandbox("127.0.0.1", port, [address], MountedWorkspace(await workspace.ensure_mounted(), ONLY_FILES))
         job = {
             "manager": f"{sandbox.host}:{port}",
             "tls": await self._issue_client_certificate(source, deployment_id),
@@ -84,9 +84,9 @@ class ConfinedWorkers:
         """Issues a short-lived client certificate for one deployment.
 
         Returns the key, the chain and the CA, as `TlsMaterial` takes them."""
-        snapshot, made = self.store.snapshot(), new_key_and_request(user_of(source))
+        snapshot, made = self.store.snapshot(), new_key_and_request(user_name_of_source(source))
         assert snapshot.cluster is not None
-        subject = Subject(user_of(source), Role.USER, session=f"{deployment_id}.{snapshot.index}")
+        subject = Subject(user_name_of_source(source), Role.USER, session=f"{deployment_id}.{snapshot.index}")
         chain = await sign(snapshot.cluster, made.csr_pem, subject, now=self.clock.wall(), validity=DEPLOY_TIMEOUT)
         return [each.decode() for each in (made.key_pem, chain, snapshot.cluster.ca.certificate_pem)]
 

@@ -9,8 +9,8 @@ from swarm.network.subnets import is_summary
 from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import Node
 
-from orchestrator.core.allocator.hosts import ipv4, networks_of
-from orchestrator.core.queries.addresses import lost_address
+from orchestrator.core.allocator.hosts import host_networks_of, parse_ipv4
+from orchestrator.core.queries.addresses import find_lost_address_problem
 from orchestrator.core.queries.advice import reported_advice
 from orchestrator.core.store import Snapshot
 
@@ -19,7 +19,7 @@ SILENCE_AFTER_MOVE = 600.0  # seconds from a change of the managers' addresses u
 
 def advice_for_lost_address(snapshot: Snapshot, node: Node) -> str:
     """The advice that a node reports when its host has lost its advertised address. Empty if it has that address."""
-    lost = lost_address(node)
+    lost = find_lost_address_problem(node)
     return reported_advice(snapshot, node, lost.advice) if lost else ""
 
 
@@ -61,7 +61,7 @@ def _has_changed_address_since(node: Node, time: float) -> bool:
 
 def _private_subnets(node: Node) -> Iterator[IPv4Network]:
     """The private subnets of the node's host that contain its last address. DHCP takes the next one from the same subnet."""
-    address = ipv4(node.description.address)
+    address = parse_ipv4(node.description.address)
     if address is not None and not address.is_global:
-        subnets = (each for each in networks_of([node]) if address in each)
+        subnets = (each for each in host_networks_of([node]) if address in each)
         yield from (each for each in subnets if each.num_addresses > 1 and not is_summary(each))

@@ -17,7 +17,7 @@ from orchestrator.features.findings.finding import NOTE, finding
 MAX_NAMED = 5  # images, tags or clones in one list
 
 
-def cleanup_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def delayed_cleanup_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if snapshot.cluster is None or not delays_cleanup(snapshot.cluster):
         return
     begins_at = cleanup_begins_at(snapshot.cluster)

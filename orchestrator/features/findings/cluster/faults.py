@@ -15,14 +15,14 @@ from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.faults import Fault
 from orchestrator.core.store.hashes import Difference
-from orchestrator.features.findings.finding import NOTE, Compared, Observed, finding
+from orchestrator.features.findings.finding import NOTE, ManagerStateComparison, Observed, finding
 
 REPORT_BUG_ADVICE = f"This is a bug: please report it with the file of `{swarmctl('doctor --report FILE')}`"
 # Comparisons that have failed in a row. There is one each minute, and a restart of a manager may cost one.
 MISSES_FOR_NOTE, MISSES_FOR_WARNING = 2, 10
 
 
-def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
+def skipped_object_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
     """Returns one finding for each object that the managers skip, because their code raises an exception on it."""
     found: dict[tuple[str, str], Finding] = {}
     for fault in faults:
@@ -31,7 +31,7 @@ def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Find
     return iter(found.values())
 
 
-def unchecked_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
+def failed_check_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
     """Reports the checks that raised an exception, because the list of findings may then be incomplete."""
     for fault in faults:
         type_, name = _type_and_name_of(snapshot, fault)
@@ -70,7 +70,7 @@ def _skipped_object_finding(snapshot: Snapshot, fault: Fault) -> Finding:
     return finding(type_, name, "set-aside", problem, advice)
 
 
-def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
+def diverged_manager_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
     """Reports the managers whose copy of the replicated state differs, or could not be compared.
 
     Each copy is judged against the state that a majority has. Without a majority, the leader's state is used, because the
@@ -78,7 +78,7 @@ def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
     voters = [each for each in observed.consensus.members if not each.learner]
     differences: dict[str, Difference] = {observed.consensus.leader_id: frozenset()}
     for each in voters:
-        compared = observed.compared.get(each.member, Compared())
+        compared = observed.compared.get(each.member, ManagerStateComparison())
         if compared.difference is not None:
             differences[each.member.node_id] = compared.difference
         if compared.misses >= MISSES_FOR_NOTE and each.reachable:
@@ -101,7 +101,7 @@ def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
             )
 
 
-def _not_compared_finding(name: str, compared: Compared) -> Finding:
+def _not_compared_finding(name: str, compared: ManagerStateComparison) -> Finding:
     """The finding for a manager whose state was not compared with the leader's.
 
     If the two run different versions, the finding stays a note, because that is normal during an upgrade of any length."""

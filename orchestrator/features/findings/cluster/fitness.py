@@ -14,7 +14,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.causes import cause, caused_by
 from orchestrator.features.findings.cluster.addresses import advice_for_lost_address
 from orchestrator.features.findings.finding import CRITICAL, WARNING, Kind, finding
-from orchestrator.features.findings.network.paths import MESH_PORTS, closed_tunnel_kinds
+from orchestrator.features.findings.network.paths import MESH_PORTS, finding_kinds_of_blocked_tunnels
 
 UNFIT: Kind = "unfit"
 _REASONS_TO_STAY_IN_SERVICE = {
@@ -49,7 +49,7 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
     found = finding("node", name, UNFIT, problem, advice, severity=severity, since=seconds_of(unfit.since))
     if unfit.fault.kind != HostFault.KIND_TUNNELS:
         return found
-    return caused_by([cause("node", name, kind) for kind in closed_tunnel_kinds(snapshot)], found)
+    return caused_by([cause("node", name, kind) for kind in finding_kinds_of_blocked_tunnels(snapshot)], found)
 
 
 def _repair_advice(snapshot: Snapshot, node: Node) -> str:

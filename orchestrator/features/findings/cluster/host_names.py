@@ -9,8 +9,8 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
-from orchestrator.core.queries.advice import origin_of
-from orchestrator.core.queries.renamed_hosts import was_named
+from orchestrator.core.queries.advice import origin_of_settings
+from orchestrator.core.queries.renamed_hosts import matches_former_host_name
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import finding
@@ -46,7 +46,7 @@ def _outdated_constraint_findings(snapshot: Snapshot, renamed: list[Node]) -> It
     for service in sorted(snapshot.services, key=lambda each: each.spec.name):
         for text in () if service.removing else service.spec.task.placement.constraints:
             constraint = parse_constraint(text)
-            node = next((each for each in renamed if was_named(each, constraint)), None)
+            node = next((each for each in renamed if matches_former_host_name(each, constraint)), None)
             if node is None or any(map(constraint.allows, snapshot.nodes)):
                 continue
             current = f"{HOST_NAME}=={node.description.hostname}"
@@ -58,5 +58,5 @@ def _outdated_constraint_findings(snapshot: Snapshot, renamed: list[Node]) -> It
                 service.spec.name,
                 "renamed-host",
                 f"has the constraint {text}, but that host is now called {node.description.hostname}, so no new task can start",
-                origin_of(snapshot, service.spec.labels).lasting(update),
+                origin_of_settings(snapshot, service.spec.labels).lasting(update),
             )

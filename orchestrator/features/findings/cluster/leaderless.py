@@ -11,7 +11,7 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
@@ -41,7 +41,7 @@ def leaderless_findings(snapshot: Snapshot, answers: Answers) -> Iterator[Findin
     missing: dict[str, list[types.Task]] = {}
     for task in missing_tasks(snapshot, answers):
         missing.setdefault(task.service_id, []).append(task)
-    counts, causes = TaskCounts(snapshot), _causes_of_missing_leader(snapshot)
+    counts, causes = TaskCounter(snapshot), _causes_of_missing_leader(snapshot)
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
         if service.id in missing and not is_job(service.spec):
             found = counts.of(service)

@@ -23,7 +23,7 @@ from orchestrator.features.findings.cluster.addresses import (
     advice_for_lost_address,
     advice_for_moved_manager,
 )
-from orchestrator.features.findings.cluster.silence import advice_for_silence
+from orchestrator.features.findings.cluster.silence import advice_from_probe_result
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
 from orchestrator.features.findings.storage.volumes import copy_that_takes_over
 
@@ -75,7 +75,7 @@ def has_expired(node: types.Node, now: float) -> bool:
 def advice_for_unreachable_node(node: types.Node | None, now: float, silence: SilenceCause | None = None) -> str:
     """The advice for a node that does not answer."""
     if silence:
-        return advice_for_silence(silence)
+        return advice_from_probe_result(silence)
     if node is not None and has_expired(node, now):
         return f"its certificate has expired: start swarmd there, and run `{swarmctl('swarm rejoin')}`"
     if node is not None and why_unfit(node):

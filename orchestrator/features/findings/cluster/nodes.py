@@ -14,12 +14,12 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.core.controllers.losses import FLAP_THRESHOLD, FLAP_WINDOW
 from orchestrator.core.queries.advice import node_reference, reported_advice
 from orchestrator.core.queries.lookup import name_of_task
-from orchestrator.core.queries.stopping_tasks import describe_deadline, stop_deadline, stopping_tasks_on
+from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, stop_deadline, stopping_tasks_on
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.history import EventHistory
 from orchestrator.core.store.states import holds_node_resources, is_wanted
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.node_data import data_only_on, describe_data
+from orchestrator.core.volumes.node_data import data_existing_only_on, describe_data
 from orchestrator.features.findings.cluster.addresses import advice_for_changed_address
 from orchestrator.features.findings.cluster.managers import (
     advice_for_lost_host,
@@ -32,7 +32,7 @@ from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
 
 
-def losses(history: EventHistory, now: float) -> Counter[str]:
+def count_recent_node_failures(history: EventHistory, now: float) -> Counter[str]:
     """How often each node went down recently, by node id."""
     return Counter(
         event.id
@@ -43,7 +43,7 @@ def losses(history: EventHistory, now: float) -> Counter[str]:
     )
 
 
-def times_of_losses(history: EventHistory, now: float) -> list[float]:
+def times_of_recent_node_failures(history: EventHistory, now: float) -> list[float]:
     """The times at which nodes went down recently, for any cause. Includes nodes that are back or were removed."""
     events = history.events_since("node", "update", since=now - FLAP_WINDOW)
     return [seconds_of(event.at) for event in events if event.attributes.get("state.new") == "down"]
@@ -93,7 +93,7 @@ def _drained_finding(snapshot: Snapshot, node: types.Node, now: float) -> Findin
     if stopping := stopping_tasks_on(snapshot, node.id):
         last = max(stopping, key=lambda task: stop_deadline(snapshot, task))
         names = some_of([name_of_task(task) for task in stopping])
-        facts.append(f"waits for {names} to stop ({describe_deadline(snapshot, last, now)})")
+        facts.append(f"waits for {names} to stop ({describe_stop_deadline(snapshot, last, now)})")
     if facts:
         problem = f"is drained, but still {' and '.join(facts)}"
         wait = swarmctl("node drain {}", node_reference(snapshot, node))
@@ -124,7 +124,7 @@ def node_state_finding(
             advice = swarmctl("node inspect --pretty {}", node_reference(snapshot, node))
         case types.NODE_STATE_DOWN if has_left(node):
             kind, problem, advice, severity = "left", "left the swarm", swarmctl("node rm {}", node.id), NOTE
-            if sole := data_only_on(snapshot, node):
+            if sole := data_existing_only_on(snapshot, node):
                 problem += f", and only its host has {describe_data(sole)}"
                 advice = f"let that host join again. Or give up that data: {swarmctl('node rm --force {}', node.id)}"
         case types.NODE_STATE_DOWN:

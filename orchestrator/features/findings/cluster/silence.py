@@ -7,7 +7,7 @@ from swarm.rules.task_causes import has_left, is_out_of_service
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
 
-def address_to_examine(node: Node) -> str:
+def address_to_probe(node: Node) -> str:
     """The HOST:PORT at which a manager probes an unresponsive node.
 
     Empty if the node is behind NAT, has left the swarm, or has no known address."""
@@ -23,5 +23,5 @@ def is_down_without_known_cause(node: Node) -> bool:
     return node.status.state == NODE_STATE_DOWN and not is_out_of_service(node)
 
 
-def advice_for_silence(silence: SilenceCause) -> str:
+def advice_from_probe_result(silence: SilenceCause) -> str:
     return ": ".join(silence.explained("that host", "this manager"))

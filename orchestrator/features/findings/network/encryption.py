@@ -14,11 +14,11 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import MeshProgress
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.controllers.mesh import awaited_nodes
+from orchestrator.core.controllers.mesh import nodes_behind_in_key_rotation
 from orchestrator.core.queries.advice import reported_advice
-from orchestrator.core.queries.mesh_keys import cannot_encrypt, key_for_tasks
+from orchestrator.core.queries.mesh_keys import cannot_encrypt, mesh_key_for_tasks
 from orchestrator.core.queries.task_networks import needs_ingress
-from orchestrator.core.queries.tunnels import has_ipv6_tunnel, has_keys
+from orchestrator.core.queries.tunnels import has_ipv6_tunnel, has_wireguard_keys
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import NOTE, finding
@@ -49,7 +49,7 @@ def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
     None if the swarm has no WireGuard mesh."""
     if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
         return None
-    awaited = awaited_nodes(snapshot.cluster.mesh, snapshot.nodes)
+    awaited = nodes_behind_in_key_rotation(snapshot.cluster.mesh, snapshot.nodes)
     unable = (node for node in _ready_nodes(snapshot) if cannot_encrypt(node))
     return MeshProgress(waiting_for=_sorted_names(awaited), unable=_sorted_names(unable))
 
@@ -61,7 +61,9 @@ def cannot_encrypt_finding(snapshot: Snapshot, node: types.Node) -> Finding | No
     reason, _, advice = node.description.mesh.error.partition("; ")
     advice = reported_advice(snapshot, node, advice)
     effect = (
-        "cannot create its next key" if has_keys(node) else "cannot encrypt, so it is cut off from encrypted networks"
+        "cannot create its next key"
+        if has_wireguard_keys(node)
+        else "cannot encrypt, so it is cut off from encrypted networks"
     )
     problem = f"{effect}: {reason}"
     return finding("node", node_name(node), "cannot-encrypt", problem, advice or "see the log of swarmd there")
@@ -77,7 +79,7 @@ def _stuck_rotation_findings(snapshot: Snapshot, mesh: types.Mesh, now: float) -
     since = seconds_of(mesh.stepped_at)
     if phase_of(mesh.step) is MeshPhase.STEADY or now - since < STEP_TIMEOUT:
         return
-    if names := _join_node_names(awaited_nodes(mesh, snapshot.nodes)):
+    if names := _join_node_names(nodes_behind_in_key_rotation(mesh, snapshot.nodes)):
         problem = f"The rotation of the encryption keys waits for {names}"
         advice = "see the log of swarmd there"
         if phase_of(mesh.step) is MeshPhase.LEARN:  # nodes wait for handshakes with the next keys
@@ -113,7 +115,7 @@ def _unencrypted_ingress_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if ingress is None or ingress.encrypted:
         return
     entered = (service for service in snapshot.services if needs_ingress(service) and not service.removing)
-    if names := sorted(one.spec.name for one in entered if key_for_tasks(snapshot, one.id, one.spec.task)):
+    if names := sorted(one.spec.name for one in entered if mesh_key_for_tasks(snapshot, one.id, one.spec.task)):
         problem = (
             "Published ports and routes cross between hosts in clear text, although their services are on encrypted "
             f"networks: {some_of(names, MAX_NAMED)}"

@@ -16,8 +16,8 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.queries.addresses import lost_address
-from orchestrator.core.queries.tunnels import SETTLED, has_ipv6_tunnel, has_keys, tunnel_address
+from orchestrator.core.queries.addresses import find_lost_address_problem
+from orchestrator.core.queries.tunnels import TUNNEL_SETTLE_TIME, has_ipv6_tunnel, has_wireguard_keys, tunnel_address
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import OpenKind, finding
@@ -66,18 +66,18 @@ class Path(NamedTuple):
         return with_default_port(host, self.port)
 
 
-def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
+def reported_blocked_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
     """The blocked paths that agents report, with their errors.
 
     Omits nodes that are down, have just returned, or have lost their address. Includes only the swarm's own ports,
     because the advice is to open them."""
 
     def has_reliable_probes(node: types.Node) -> bool:
-        if lost_address(node):
+        if find_lost_address_problem(node):
             return False
         if has_only_lost_tunnels(node):  # the paths say which port is closed
             return True
-        return node.status.state == types.NODE_STATE_READY and now - seconds_of(node.status.since) >= SETTLED
+        return node.status.state == types.NODE_STATE_READY and now - seconds_of(node.status.since) >= TUNNEL_SETTLE_TIME
 
     ingress = snapshot.networks.ingress()  # the probes of tunnels use it
     tunnel_port = (snapshot.cluster or types.Cluster()).spec.data_path_port or VXLAN_PORT
@@ -93,7 +93,7 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
                 is_swarm_path = closed.port in _swarm_tcp_ports(target)
             elif ingress is not None and ingress.encrypted:
                 path = path._replace(port=0, use=MESH_MTU if closed.only_large else MESH)
-                is_swarm_path = has_keys(node) and has_keys(target)
+                is_swarm_path = has_wireguard_keys(node) and has_wireguard_keys(target)
             else:
                 is_swarm_path = closed.port == tunnel_port and not (has_ipv6_tunnel(node) or has_ipv6_tunnel(target))
             if is_swarm_path:
@@ -107,7 +107,7 @@ def _swarm_tcp_ports(node: types.Node) -> set[int]:
     return {node.description.agent_port or AGENT_PORT, *of_manager}
 
 
-def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
+def blocked_path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
     """Reports blocked paths between nodes. `closed` has the error of each path.
 
     A path is reported under whichever of its two nodes fails with more peers."""
@@ -116,7 +116,7 @@ def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Findi
         yield from _blocked_mesh_findings(snapshot, use, [path for path in closed if path.use == use])
 
 
-def closed_tunnel_kinds(snapshot: Snapshot) -> list[OpenKind]:
+def finding_kinds_of_blocked_tunnels(snapshot: Snapshot) -> list[OpenKind]:
     """The kinds of the findings which say that a firewall blocks a node's tunnels."""
     port = (snapshot.cluster or types.Cluster()).spec.data_path_port or VXLAN_PORT
     return [OpenKind(each) for each in (f"closed-{MESH}", f"closed-{TUNNEL}-{port}", f"blocked-{TUNNEL}-{port}")]

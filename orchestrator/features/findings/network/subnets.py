@@ -13,15 +13,15 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.allocator.hosts import networks_of
-from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.allocator.hosts import host_networks_of
+from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
 
 def subnet_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    of_hosts = networks_of(node for node in snapshot.nodes if node.status.state != types.NODE_STATE_DOWN)
+    of_hosts = host_networks_of(node for node in snapshot.nodes if node.status.state != types.NODE_STATE_DOWN)
     ranges = Ranges(of_hosts)
     for network in sorted(snapshot.networks, key=lambda one: one.spec.name):
         # Hosts have no route to an internal network.
@@ -52,7 +52,7 @@ def advice_to_replace_network(snapshot: Snapshot, network: types.Network, *, lar
     """The advice to replace a network, because its subnet cannot be changed.
 
     The new network needs a larger subnet if `larger` is set, and otherwise any free subnet."""
-    spec, origin = network.spec, origin_of(snapshot, network.spec.labels)
+    spec, origin = network.spec, origin_of_settings(snapshot, network.spec.labels)
     name, new, wanted = spec.name, spec.name if spec.ingress else f"{spec.name}-2", "larger" if larger else "free"
     if origin.stack:
         change = f"give it another name and a {wanted} subnet in the stack's files"

@@ -12,7 +12,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
 from orchestrator.core.queries.advice import node_references
-from orchestrator.core.queries.floating import why_not_candidate
+from orchestrator.core.queries.floating import why_cannot_hold_floating_address
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.queries.standby import is_on_standby
@@ -26,7 +26,7 @@ DOUBLED: Kind = "address-doubled"
 EXCLUDED: Kind = "address-excluded"
 
 
-def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def floating_address_findings(snapshot: Snapshot) -> Iterator[Finding]:
     cluster = snapshot.cluster
     if cluster is None or not cluster.spec.proxy.addresses or is_on_standby(cluster):
         return
@@ -38,7 +38,7 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
         return
     proxies = proxy_nodes(snapshot)
     for node in sorted(proxies, key=node_name):
-        if reason := why_not_candidate(node):
+        if reason := why_cannot_hold_floating_address(node):
             implied = (
                 () if cluster.spec.proxy.constraints else DEFAULT_CONSTRAINTS
             )  # the first constraint replaces them

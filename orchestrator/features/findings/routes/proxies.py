@@ -20,13 +20,13 @@ from swarm.v1.overview_pb2 import Finding, FindingKey
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Cluster, HostProblem, Node
 
 from orchestrator.core.queries.advice import node_reference, node_references
-from orchestrator.core.queries.proxies import has_possible_impostor, proxy_nodes
+from orchestrator.core.queries.proxies import could_worker_pose_as_proxy, proxy_nodes
 from orchestrator.core.queries.routes import closed_login_message, services_with_routes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.causes import Causes, cause, caused_by, causes_if_down, causes_of_all
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Observed, finding
-from orchestrator.features.https.records import dns_names
+from orchestrator.features.https.records import managed_dns_names
 
 
 def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
@@ -53,7 +53,7 @@ def _causes_of_stopped_proxies(nodes: Sequence[Node]) -> Iterator[FindingKey]:
 
 def _forgeable_constraint_findings(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
     """Yields a note if a worker could make itself a proxy, because the constraints use only what nodes report."""
-    if has_possible_impostor(snapshot, cluster):
+    if could_worker_pose_as_proxy(snapshot, cluster):
         forgeable = forgeable_constraints(cluster)
         problem = f"The proxy constraints use only what nodes say about themselves: {FORGEABLE.format(' and '.join(forgeable))}"
         label = swarmctl("node update --label-add KEY=VALUE NODE")
@@ -87,7 +87,7 @@ def _describe_nodes(ids: list[str]) -> str:
 
 def dns_record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
     """Reports DNS records of `--proxy-dns` that are outdated, and proxy nodes without a public address."""
-    names = dns_names(snapshot)
+    names = managed_dns_names(snapshot)
     for name in names:
         if (stale := observed.stale_records.get(name)) is not None:
             problem = f"the DNS records of {name} do not follow the proxies: {stale.problem}"

@@ -14,7 +14,7 @@ GRACE_PERIOD = 30.0  # seconds for which a problem is only a note, because the f
 CRITICAL_BEFORE_EXPIRY = 3 * 86400.0  # seconds before the expiry
 
 
-def site_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+def route_certificate_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     by_kind: dict[str, list[CertificateState]] = {}
     for state in sorted(certificate_states(snapshot, now), key=lambda state: state.expires_at or float("inf")):
         if state.kind:

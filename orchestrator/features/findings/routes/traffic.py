@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import Task
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
-from orchestrator.features.findings.finding import CRITICAL, WARNING, Failing, Requests, finding
+from orchestrator.features.findings.finding import CRITICAL, WARNING, FailingService, RequestCounts, finding
 
 MIN_UNANSWERED = 3  # requests that suffice if no task has answered at all; somebody who tries a new site sends no more
 CLEARED_BELOW = 0.25  # share of 5xx; the gap to one half keeps the finding from flapping
@@ -30,7 +30,7 @@ LASTING = 15.0  # seconds after which requests must still fail
 RECENT_WINDOW = 10.0  # seconds; requests "still fail" if one failed within this window
 
 
-def has_errors(traffic: Traffic) -> bool:
+def has_failed_requests(traffic: Traffic) -> bool:
     return any(each.closed or any(map(errors, each.routes.values())) for each in traffic.services.values())
 
 
@@ -45,8 +45,8 @@ def choose_traffic_windows(minute: Traffic, short: Traffic) -> Traffic:
 
 
 def failing_services(
-    snapshot: Snapshot, traffic: Traffic, recent: Traffic, before: Mapping[str, Failing], now: float
-) -> dict[str, Failing]:
+    snapshot: Snapshot, traffic: Traffic, recent: Traffic, before: Mapping[str, FailingService], now: float
+) -> dict[str, FailingService]:
     """The services that fail many requests, by id, including those that have failed too briefly to be reported.
 
     `before` is the previous result, and `now` the wall-clock time."""
@@ -64,7 +64,7 @@ def failing_services(
     return found
 
 
-def _count_requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: float) -> Requests:
+def _count_requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: float) -> RequestCounts:
     """Sums up the requests of the revisions that these serving tasks run."""
     counted, revisions = counted or ServiceTraffic(), {task.revision_id for task in tasks}
     answers = {id_: counted.revisions[id_] for id_ in revisions if id_ in counted.revisions}
@@ -75,14 +75,18 @@ def _count_requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: 
         blamed |= settled
         # The proxy sends nothing to a task that refuses connections, so these errors belong to no task.
         responses.classes[5] += max(0, errors(total(counted.routes.values())) - errors(total(counted.tasks.values())))
-    return Requests(count(responses), errors(responses), closed, frozenset(blamed), is_silent=not responses.latency)
+    return RequestCounts(
+        count(responses), errors(responses), closed, frozenset(blamed), is_silent=not responses.latency
+    )
 
 
-def _update_failure_record(known: Failing | None, seen: Requests, now: float, *, still_fails: bool) -> Failing | None:
+def _update_failure_record(
+    known: FailingService | None, seen: RequestCounts, now: float, *, still_fails: bool
+) -> FailingService | None:
     """Combines a service's previous record with its latest request counts. None if the service does not fail many requests."""
     if not seen.total:
         return known if known and now - known.seen_at < HELD_FOR else None
-    known = known or Failing(now, now, seen)
+    known = known or FailingService(now, now, seen)
     needed = MIN_UNANSWERED if seen.is_silent else MIN_REQUESTS
     if known.is_mostly:
         is_mostly = seen.failed >= seen.total * CLEARED_BELOW
@@ -93,10 +97,10 @@ def _update_failure_record(known: Failing | None, seen: Requests, now: float, *,
     else:
         is_many = seen.total >= needed and seen.failed >= max(MIN_FAILED, seen.total * LASTING_SHARE)
     is_lasting = is_many and (known.is_lasting or (still_fails and now - known.since >= LASTING))
-    return Failing(known.since, now, seen, is_mostly, is_lasting) if is_mostly or is_many else None
+    return FailingService(known.since, now, seen, is_mostly, is_lasting) if is_mostly or is_many else None
 
 
-def traffic_findings(snapshot: Snapshot, failing: Mapping[str, Failing]) -> Iterator[Finding]:
+def traffic_findings(snapshot: Snapshot, failing: Mapping[str, FailingService]) -> Iterator[Finding]:
     for service in sorted(snapshot.services.routed(), key=lambda service: service.spec.name):
         found = failing.get(service.id)
         if found is None or not (found.is_mostly or found.is_lasting):

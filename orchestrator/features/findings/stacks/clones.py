@@ -11,7 +11,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.stacks_pb2 import Stack
 
-from orchestrator.core.queries.clones import clone_owning
+from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.findings.finding import NOTE, finding
 from orchestrator.stacks.states import has_failed, has_outcome
@@ -74,9 +74,11 @@ def _clone_that_finding_is_about(snapshot: Snapshot, found: Finding) -> Stack | 
     if found.type == "certificate":
         specs = [each.spec for each in snapshot.services.routed()]
         owners = [
-            clone_owning(snapshot, spec.name) for spec in specs if found.name in (each.domain for each in spec.routes)
+            find_owning_clone(snapshot, spec.name)
+            for spec in specs
+            if found.name in (each.domain for each in spec.routes)
         ]
         return owners[0] if owners and None not in owners else None
     if found.type in ("stack", "source"):
-        return clone_owning(snapshot, f"{found.name}_")
-    return clone_owning(snapshot, found.name) if found.type in ("service", "volume", "network") else None
+        return find_owning_clone(snapshot, f"{found.name}_")
+    return find_owning_clone(snapshot, found.name) if found.type in ("service", "volume", "network") else None

@@ -17,7 +17,11 @@ from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service
 
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.services.databases import is_other_version, may_convert_data, rollback_endangers_data
+from orchestrator.core.services.databases import (
+    may_convert_data,
+    rollback_endangers_data,
+    runs_other_version_on_same_data,
+)
 from orchestrator.core.services.verdicts import crashing_release
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live, is_unplaceable
@@ -148,7 +152,11 @@ def _would_rollback_endanger_data(
         return True
     for earlier in target.contents.services:
         service = snapshot.services.by_name(earlier.name)
-        if service is None or not may_convert_data(snapshot, service) or not is_other_version(service.spec, earlier):
+        if (
+            service is None
+            or not may_convert_data(snapshot, service)
+            or not runs_other_version_on_same_data(service.spec, earlier)
+        ):
             continue
         if not has_outcome(release) or rollback_endangers_data(snapshot, service, earlier):
             return True

@@ -10,12 +10,12 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Service, Task
 
-from orchestrator.core.controllers.runs import running_task
-from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.controllers.runs import active_job_task
+from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.services.crashes import crash_loop_began_at
 from orchestrator.core.services.databases import rollback_endangers_data
 from orchestrator.core.services.requested_rollbacks import roll_back_service
-from orchestrator.core.services.undoing import earlier_revision
+from orchestrator.core.services.undoing import default_rollback_revision
 from orchestrator.core.services.verdicts import has_crashed
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
@@ -29,7 +29,7 @@ def release_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         if release.state != stacks.RELEASE_STATE_PENDING and not release.pruning:
             continue
         for job in filter(None, map(snapshot.services.by_name, release.awaited)):
-            if running_task(snapshot, job) is not None and _was_started_before_release(job, release):
+            if active_job_task(snapshot, job) is not None and _was_started_before_release(job, release):
                 name, since = job.spec.name, seconds_of(release.meta.updated_at)
                 yield finding(
                     "service",
@@ -71,7 +71,7 @@ def _newest_first_key(task: Task) -> int:
 
 def advice_for_paused_update(snapshot: Snapshot, service: Service, now: float) -> str:
     update = swarmctl("service update [OPTIONS] {}", service.spec.name)
-    correct = origin_of(snapshot, service.spec.labels).correct("it", update)
+    correct = origin_of_settings(snapshot, service.spec.labels).correct("it", update)
     return correct + (_rollback_advice(snapshot, service, now) or advice_to_restore_data(snapshot, service))
 
 
@@ -80,7 +80,7 @@ def _rollback_advice(snapshot: Snapshot, service: Service, now: float) -> str:
     if it risks data.
 
     The clause never offers a rollback of the whole stack, which might harm the data of other services."""
-    previous = earlier_revision(snapshot, service)
+    previous = default_rollback_revision(snapshot, service)
     if previous is None or rollback_endangers_data(snapshot, service, previous.spec):
         return ""
     with suppress(SwarmError):

@@ -7,13 +7,13 @@ from swarm.rules.restores import is_isolated
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.queries.standby import RESUME, is_on_standby
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.finding import CRITICAL, finding
 
 
-def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def unfinished_restore_or_deploy_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if is_on_standby(snapshot.cluster):
         problem = (
             "This restored swarm is on standby: it makes no backups, sends no notifications and orders no certificates"
@@ -32,5 +32,5 @@ def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield finding("service", name, "restore-unfinished", problem, advice, severity=CRITICAL)
         elif UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
             problem = "has no tasks until a deploy has replaced its network or handed over its volume"
-            advice = f"if it was interrupted, repeat it: {origin_of(snapshot, service.spec.labels).redeploy()}"
+            advice = f"if it was interrupted, repeat it: {origin_of_settings(snapshot, service.spec.labels).redeploy()}"
             yield finding("service", name, "deploy-unfinished", problem, advice, severity=CRITICAL)

@@ -8,14 +8,19 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Service, Task, Volume
 
-from orchestrator.core.queries.advice import node_reference, origin_of
+from orchestrator.core.queries.advice import node_reference, origin_of_settings
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.services.update_defaults import would_start_first
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import anonymous_volumes, node_name
-from orchestrator.core.volumes.anonymous import names_not_inherited, task_holding_data, volumes_with_data, written_path
-from orchestrator.core.volumes.contents import candidates, sort_newest_first
+from orchestrator.core.volumes.anonymous import (
+    anonymous_volumes_with_data,
+    path_with_inherited_data,
+    task_holding_data,
+    volume_names_not_inherited,
+)
+from orchestrator.core.volumes.contents import known_contents, sort_newest_first
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
@@ -28,20 +33,20 @@ def anonymous_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield from _stop_first_findings(snapshot, service)
             yield from _not_inherited_volume_findings(snapshot, service)
             nodes = snapshot.nodes.with_anonymous_volumes(service.id)
-            dispensable = set(names_not_inherited(snapshot, service) if nodes else ())
+            dispensable = set(volume_names_not_inherited(snapshot, service) if nodes else ())
             for node in nodes:
                 yield from _abandoned_volume_findings(snapshot, service, node, dispensable)
 
 
 def _stop_first_findings(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
-    if (path := written_path(snapshot, service)) and would_start_first(snapshot, service):
+    if (path := path_with_inherited_data(snapshot, service)) and would_start_first(snapshot, service):
         command = swarmctl("service update --detach --label-add {} {}", f"{FRESH_LABEL}=true", service.spec.name)
         yield finding(
             "service",
             service.spec.name,
             "stops-first",
             f"stops the old task before a new one starts, because the new task takes over its anonymous volume at {path}",
-            f"if each task may start without these files: {origin_of(snapshot, service.spec.labels).lasting(command)}",
+            f"if each task may start without these files: {origin_of_settings(snapshot, service.spec.labels).lasting(command)}",
             severity=NOTE,
         )
 
@@ -112,7 +117,9 @@ def lost_anonymous_volume_findings(snapshot: Snapshot, volume: Volume) -> list[F
 def _is_volume_needed(snapshot: Snapshot, name: str, tasks: tuple[Task, ...]) -> bool:
     """Whether a task or a service still needs the anonymous volume. `tasks` are those of the volume's slot."""
     users = (task_holding_data(tasks) or Task(), *filter(is_live, tasks))
-    is_used = any(each.name == name and not each.is_unused for task in users for each in volumes_with_data(task))
+    is_used = any(
+        each.name == name and not each.is_unused for task in users for each in anonymous_volumes_with_data(task)
+    )
     return is_used or any(mounts_volume(each.spec.task, name) for each in snapshot.services)
 
 
@@ -127,9 +134,8 @@ def _abandoned_volume_finding(snapshot: Snapshot, service: Service, node: Node, 
     where, advice = node_name(node), f"save them: {save}; "
     if path and service.spec.mode.replicated.replicas == 1:  # other replicas would get this mount too
         mount = swarmctl("service update --mount-add {} {}", f"source={name},target={path}", service.spec.name)
-        advice += (
-            f"to use them in place of its current files: {origin_of(snapshot, service.spec.labels).lasting(mount)}; "
-        )
+        origin = origin_of_settings(snapshot, service.spec.labels)
+        advice += f"to use them in place of its current files: {origin.lasting(mount)}; "
     if node.status.state == NODE_STATE_DOWN:
         where, advice = (
             f"{where}, which is down",
@@ -140,7 +146,7 @@ def _abandoned_volume_finding(snapshot: Snapshot, service: Service, node: Node, 
 
 def _advice_to_use_older_files(snapshot: Snapshot, name: str) -> str:
     """The advice to use older files that a move of the volume left on a reachable node. Empty if there are none."""
-    found = sort_newest_first(candidates(snapshot, name)) if volume_named(snapshot, name).home.node_id else []
+    found = sort_newest_first(known_contents(snapshot, name)) if volume_named(snapshot, name).home.node_id else []
     for each in found:
         if each.node is not None and each.is_reachable and not each.is_empty:
             promote = swarmctl("volume promote --node {} {}", node_reference(snapshot, each.node), name)

@@ -18,13 +18,13 @@ from swarm.v1.types_pb2 import Volume
 from orchestrator.core.queries.restores import (
     describe_restore_wait,
     is_half_restored,
-    is_running,
+    is_restore_running,
     services_stopped_by_restore,
 )
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.backups.dates import completed_at
-from orchestrator.core.volumes.backups.schedule import backup_subjects, due_at, why_backup_cannot_start
+from orchestrator.core.volumes.backups.dates import last_complete_backup_at
+from orchestrator.core.volumes.backups.schedule import backup_due_at, objects_with_backups, why_backup_cannot_start
 from orchestrator.core.volumes.backups.sets import backup_groups, last_complete_set_at
 from orchestrator.features.findings.causes import cause, caused_by
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Kind, finding
@@ -36,7 +36,7 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports the problems of backups. `now` is the wall-clock time."""
     if is_on_standby(snapshot.cluster):
         return  # that has a finding of its own
-    for subject in backup_subjects(snapshot):
+    for subject in objects_with_backups(snapshot):
         if not isinstance(subject, Volume):
             type_, name, what = "swarm", "", "The swarm's state was"
             other_way = "choose another target: " + swarmctl("swarm update --backup-to TARGET")
@@ -45,7 +45,7 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             other_way = "try now: " + swarmctl("volume backups --now {}", name)
         else:
             continue  # it has no data yet, or a finding of its own
-        due = due_at(snapshot, subject) or seconds_of(subject.meta.updated_at)
+        due = backup_due_at(snapshot, subject) or seconds_of(subject.meta.updated_at)
         left = left_behind(subject, subject.home.node_id) if isinstance(subject, Volume) else None
         kind: Kind
         if subject.backup.problem:
@@ -92,7 +92,7 @@ def backup_set_findings(snapshot: Snapshot) -> Iterator[Finding]:
 def restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for stack in snapshot.table(kinds.STACK):
         name, restore = stack.spec.name, stack.restore
-        if is_running(restore):
+        if is_restore_running(restore):
             yield _restoring_finding(snapshot, stack)
         elif is_half_restored(snapshot, stack):
             at = max(each.contents_at.seconds for each in restore.volumes if each.backup_id)
@@ -124,5 +124,5 @@ def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:
         times[owner.name] = min(times.get(owner.name, math.inf), last_complete_set_at(volumes, now))
     found = sorted(times.items(), key=lambda pair: pair[1])
     if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
-        found.append(("", completed_at(snapshot.cluster.backup, now)))
+        found.append(("", last_complete_backup_at(snapshot.cluster.backup, now)))
     return [BackupAge(name=name, at=timestamp(at) if at else None) for name, at in found]

@@ -19,8 +19,8 @@ from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import ignored_nodes
-from orchestrator.core.volumes.homes import CompleteCopy, copies_of, is_lost, report_of
+from orchestrator.core.volumes.contents import untrusted_node_ids
+from orchestrator.core.volumes.primary_nodes import CompleteCopy, copies_of, is_primary_lost, volume_report_of
 from orchestrator.features.findings.finding import NOTE, STEP, WARNING, finding
 
 MENTIONED_FOR = 86400.0  # seconds for which a repaired difference is mentioned
@@ -34,14 +34,14 @@ class _ChecksumResult(NamedTuple):
     kept: Sequence[str]  # the volumes on that node with the old versions of repaired files
 
 
-def comparison_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
+def copy_checksum_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
     """Reports what the checksum comparisons of volumes with their copies have found. `now` is the wall-clock time."""
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
         with faults.guard(STEP, kinds.VOLUME, volume.id):
             if not volume.home.node_id:
                 continue
             yield from _differing_file_findings(snapshot, volume, now)
-            if not is_lost(snapshot, volume):
+            if not is_primary_lost(snapshot, volume):
                 copies = [
                     each for each in copies_of(snapshot, volume) if each.held.generation == volume.home.generation
                 ]
@@ -60,12 +60,15 @@ def has_only_differing_files(snapshot: Snapshot, used: UsedVolume) -> bool:
 def _checksum_results(snapshot: Snapshot, volume: Volume) -> Iterator[_ChecksumResult]:
     """Yields the comparison result of each copy, including a copy that has since been promoted."""
     name, holders = volume.spec.name, {copy.node.id for copy in copies_of(snapshot, volume)}
-    ignored = ignored_nodes(snapshot, name)
+    ignored = untrusted_node_ids(snapshot, name)
     nodes = {
-        each.id: each for each in (*snapshot.nodes.with_contents(name), *snapshot.nodes.with_differing_files(name))
+        each.id: each
+        for each in (*snapshot.nodes.with_volume_or_copy(name), *snapshot.nodes.with_differing_files(name))
     }
     for node in sorted(nodes.values(), key=node_name):
-        comparison = volume.home.comparison if node.id == volume.home.node_id else report_of(node, volume).comparison
+        comparison = (
+            volume.home.comparison if node.id == volume.home.node_id else volume_report_of(node, volume).comparison
+        )
         if node.id not in ignored:
             yield _ChecksumResult(
                 node, comparison, node.id in holders and comparison.differing > 0, kept_volumes(name, node)
@@ -123,7 +126,7 @@ def _overdue_comparison_findings(
     snapshot: Snapshot, volume: Volume, copies: Sequence[CompleteCopy], now: float
 ) -> Iterator[Finding]:
     primary = snapshot.nodes[volume.home.node_id]
-    if volume.home.conflict or report_of(primary, volume).problem:
+    if volume.home.conflict or volume_report_of(primary, volume).problem:
         return  # other findings say why
     late = [copy for copy in copies if copy.is_reachable and is_overdue(copy.held.comparison, now)]
     if late:

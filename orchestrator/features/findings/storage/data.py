@@ -17,7 +17,7 @@ from orchestrator.core.queries.update_status import is_rollback
 from orchestrator.core.services.databases import rollback_endangers_data
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import nodes_reporting_volume
-from orchestrator.core.volumes.members import group_of
+from orchestrator.core.volumes.members import cluster_members_of
 from orchestrator.stacks.states import has_served
 
 _UNLESS_MEMBER = "; it may be a member of a cluster, which an older volume can break. If that guess is wrong, you can"
@@ -28,7 +28,7 @@ def advice_to_restore_data(snapshot: Snapshot, service: Service) -> str:
 
     Empty unless the earlier version needs its earlier data."""
     name, served = service.spec.name, service.served_revisions
-    if (release := snapshot.releases.last_of(service)) and (
+    if (release := snapshot.releases.newest_with_service(service)) and (
         commands := commands_to_return_to_snapshots(snapshot, release)
     ):
         return f", or return to the snapshots, which lack all later writes: {commands}"
@@ -46,7 +46,7 @@ def advice_to_restore_data(snapshot: Snapshot, service: Service) -> str:
         return (
             f", or roll back, if the program's manual says that the earlier version can open the new data: {rollback}"
         )
-    other = _UNLESS_MEMBER if group_of(snapshot, service.spec) else ", or"
+    other = _UNLESS_MEMBER if cluster_members_of(snapshot, service.spec) else ", or"
     if not (restores := _restore_commands_since_revision(snapshot, service, number)):
         return f"{other} restore a backup of its data, which lacks all later writes, and roll back: {rollback}"
     commands = " && ".join((swarmctl("service stop {}", name), *restores, rollback, swarmctl("service start {}", name)))

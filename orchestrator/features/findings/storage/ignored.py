@@ -12,9 +12,9 @@ from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name, reported_volumes
-from orchestrator.core.volumes.contents import contents_reported_by, ignored_nodes, nodes_reporting_volume
-from orchestrator.core.volumes.homes import is_lost, users_of
-from orchestrator.core.volumes.members import group_of
+from orchestrator.core.volumes.contents import contents_reported_by, nodes_reporting_volume, untrusted_node_ids
+from orchestrator.core.volumes.members import cluster_members_of
+from orchestrator.core.volumes.primary_nodes import is_primary_lost, services_using_volume
 from orchestrator.features.findings.finding import NOTE, finding
 from orchestrator.features.findings.storage.remedies import MAY_REPLICATE
 
@@ -24,13 +24,13 @@ def ignored_contents_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
     Only volumes that a service uses are reported. Others may just share a name with a standalone container's volume."""
     for name in sorted({name for node in snapshot.nodes for name in reported_volumes(node)}):
-        ignored = (snapshot.nodes[id_] for id_ in ignored_nodes(snapshot, name))
+        ignored = (snapshot.nodes[id_] for id_ in untrusted_node_ids(snapshot, name))
         nodes = [node for node in ignored if _may_have_unique_files(snapshot, node, name)]
-        if nodes and (service := next(users_of(snapshot, volume := volume_named(snapshot, name)), None)):
+        if nodes and (service := next(services_using_volume(snapshot, volume := volume_named(snapshot, name)), None)):
             shown, first = some_of(sorted(map(node_name, nodes))), min(nodes, key=node_name)
             use = _commands_to_use_files_of_node(snapshot, volume, first)
             discard = f"to discard them: {swarmctl('volume rm --node {} {}', node_reference(snapshot, first), name)}"
-            guess = f"Note that {MAY_REPLICATE}" if group_of(snapshot, service.spec) else ""
+            guess = f"Note that {MAY_REPLICATE}" if cluster_members_of(snapshot, service.spec) else ""
             advice = (
                 f"use them only if you trust their source. {guess}To replace the current contents with them: {use}; "
             )
@@ -48,7 +48,7 @@ def _may_have_unique_files(snapshot: Snapshot, node: Node, name: str) -> bool:
     """Whether the node may have files that the volume lacks. An unused copy has none, unless the volume is lost or in
     conflict."""
     volume = volume_named(snapshot, name)
-    is_in_order = bool(volume.home.node_id) and not volume.home.conflict and not is_lost(snapshot, volume)
+    is_in_order = bool(volume.home.node_id) and not volume.home.conflict and not is_primary_lost(snapshot, volume)
     return not all(
         each.is_empty or (is_in_order and not each.is_own and each.contents.volume_id == volume.id)
         for each in contents_reported_by(node, name)

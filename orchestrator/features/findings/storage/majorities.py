@@ -11,11 +11,11 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service
 
-from orchestrator.core.queries.quorums import QuorumMember, all_quorums, has_majority, majority_of, members_of
+from orchestrator.core.queries.quorums import QuorumMember, all_quorums, has_majority, majority_of, members_of_quorum
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live
-from orchestrator.core.volumes.members import volumes_of
+from orchestrator.core.volumes.members import volumes_written_by_quorum
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.causes import caused_by, causes_if_down, causes_of_all
 from orchestrator.features.findings.finding import CRITICAL, WARNING, finding
@@ -33,10 +33,10 @@ _MISSING_TASK_KINDS = (
 _LOST_DATA_KINDS = ("waits-for-data", "home-lost", "contents-conflict")
 
 
-def majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def lost_majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """One finding for each quorum that is down, under the name of its first service."""
     for quorum in all_quorums(snapshot):
-        members = members_of(snapshot, quorum)
+        members = members_of_quorum(snapshot, quorum)
         if not _has_lost_majority(members):
             continue
         needed, missing = majority_of(len(members)), [each for each in members if not each.is_healthy]
@@ -60,7 +60,7 @@ def _advice_to_regain_majority(snapshot: Snapshot, quorum: Quorum, missing: Sequ
     if not any(_waits_for_data(each) or _is_on_lost_node(snapshot, each) for each in missing):
         return swarmctl("service ps {}", sorted({each.service.spec.name for each in missing}))
     advice = "bring their nodes back, because an empty member cannot join without a majority. If their data is lost, "
-    volumes = [volume_named(snapshot, name) for name in volumes_of(snapshot, quorum)]
+    volumes = [volume_named(snapshot, name) for name in volumes_written_by_quorum(snapshot, quorum)]
     if quorum.is_in_stack and volumes and all(each.backup.HasField("contents_at") for each in volumes):
         restore = swarmctl("stack restore {}", quorum.owner)
         return f"{advice}return the whole stack to its last backups, and lose all later writes: {restore}"
@@ -71,7 +71,7 @@ def add_quorum_state(snapshot: Snapshot, quorum: Quorum | None, found: Finding) 
     """Adds the state of the quorum to a finding about one of its members, and returns that finding.
 
     While the other members have a majority, there is no outage, so the finding is at most a warning."""
-    members = members_of(snapshot, quorum) if quorum else []
+    members = members_of_quorum(snapshot, quorum) if quorum else []
     if quorum is None or all(each.is_healthy for each in members):
         return found
     if has_majority(members):

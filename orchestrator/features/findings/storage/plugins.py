@@ -8,7 +8,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY
 
-from orchestrator.core.queries.plugins import driver_on, plugins_of
+from orchestrator.core.queries.plugins import plugins_of, volume_driver_on_node
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import finding
@@ -20,8 +20,8 @@ def plugin_findings(snapshot: Snapshot) -> Iterator[Finding]:
     ]
     managed = {driver_name(plugin.spec.name) for plugin in snapshot.table(kinds.PLUGIN)}
     for name in sorted({driver.name for node in nodes for driver in node.description.volume_drivers if driver.error}):
-        failed = sorted((node for node in nodes if driver_on(node, name).error), key=node_name)
-        driver = driver_on(failed[0], name)
+        failed = sorted((node for node in nodes if volume_driver_on_node(node, name).error), key=node_name)
+        driver = volume_driver_on_node(failed[0], name)
         is_managed = name in managed
         if is_managed or any(name in plugins_of(snapshot, service.spec.task) for service in snapshot.services):
             problem = f"on {some_of(list(map(node_name, failed)))} {driver.error}"

@@ -12,7 +12,7 @@ from orchestrator.core.store.states import is_live
 from orchestrator.features.findings.finding import finding
 
 
-def project_file_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def data_in_container_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for service in snapshot.services:
         tasks = filter(is_live, snapshot.tasks.of_service(service.id)) if project_paths(service.spec) else ()
         if files := sorted({file for task in tasks for file in task.status.project_files}):

@@ -8,23 +8,27 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import ReadBack, Volume
 
-from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.backups.read_back import can_read, interval_of, progress_of
-from orchestrator.core.volumes.backups.schedule import Subject, backup_subjects
+from orchestrator.core.volumes.backups.read_back import (
+    can_verify_repository,
+    verification_interval,
+    verification_progress_of,
+)
+from orchestrator.core.volumes.backups.schedule import Subject, objects_with_backups
 from orchestrator.features.findings.finding import Kind, finding
 from orchestrator.features.findings.storage.backups import LATE
 
 
-def read_back_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+def unreadable_backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports backups that a periodic test read found damaged, or could not read. `now` is the wall-clock time."""
     if is_on_standby(snapshot.cluster):
         return  # it makes no backups
-    for subject in backup_subjects(snapshot):
-        progress = progress_of(subject)
+    for subject in objects_with_backups(snapshot):
+        progress = verification_progress_of(subject)
         planned = seconds_of(progress.planned_at)
-        is_late = now > planned + interval_of(snapshot.cluster) + LATE  # a single failure is not enough
+        is_late = now > planned + verification_interval(snapshot.cluster) + LATE  # a single failure is not enough
         if progress.damage:
             lost = "missing" if progress.damage == ReadBack.DAMAGE_MISSING else "corrupt"
             problem = (
@@ -35,7 +39,7 @@ def read_back_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             yield _finding_for_volume_or_swarm(
                 subject, "backups-damaged", problem, advice + _command_to_change_target(snapshot, subject)
             )
-        elif progress.problem and is_late and not subject.backup.problem and can_read(snapshot, subject):
+        elif progress.problem and is_late and not subject.backup.problem and can_verify_repository(snapshot, subject):
             problem = f"has backups that could not be read back since {show_time(planned, '')}: {progress.problem}"
             advice = "remove the cause, and wait for the next attempt; or choose another target: "
             yield _finding_for_volume_or_swarm(
@@ -55,5 +59,5 @@ def _command_to_change_target(snapshot: Snapshot, subject: Subject) -> str:
     A new repository is the only remedy that every version of restic has, and that deletes nothing."""
     if isinstance(subject, Volume):
         command = swarmctl("volume update --backup-to TARGET {}", subject.spec.name)
-        return origin_of(snapshot, subject.spec.labels).lasting(command)
+        return origin_of_settings(snapshot, subject.spec.labels).lasting(command)
     return swarmctl("swarm update --backup-to TARGET")

@@ -22,28 +22,28 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.advice import node_reference, origin_of
+from orchestrator.core.queries.advice import node_reference, origin_of_settings
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.volumes.contents import (
-    Candidate,
-    candidates,
+    VolumeContents,
     conflict_on,
     contents_on_node,
+    known_contents,
     sort_newest_first,
 )
 from orchestrator.core.volumes.dependents import warn_of_dependents
-from orchestrator.core.volumes.homes import (
-    command_to_allow_node_for_users,
+from orchestrator.core.volumes.members import cluster_members_of, may_belong_to_cluster_member, quorum_using
+from orchestrator.core.volumes.primary_nodes import (
+    commands_to_allow_node_for_volume,
     copies_of,
     copies_to_avoid,
-    default_copy,
-    is_lost,
+    default_copy_to_promote,
+    is_primary_lost,
     origin_of_constraints,
-    report_of,
-    users_of,
+    services_using_volume,
+    volume_report_of,
 )
-from orchestrator.core.volumes.members import group_of, may_be_member, quorum_using
 
 MAX_REMEDIES = 6
 STARTS_EMPTY = (
@@ -63,7 +63,7 @@ def command_to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, fai
     if not volume.id:
         return swarmctl("volume create --copies {} --failover {} {}", count, failover, volume.spec.name)
     command = swarmctl("volume update --copies {} --failover {} {}", count, failover, volume.spec.name)
-    return origin_of(snapshot, volume.spec.labels).lasting(command)
+    return origin_of_settings(snapshot, volume.spec.labels).lasting(command)
 
 
 def empty_start_warning(snapshot: Snapshot, service: Service) -> str:
@@ -71,25 +71,29 @@ def empty_start_warning(snapshot: Snapshot, service: Service) -> str:
     others = warn_of_dependents(snapshot, [service])
     if quorum_of(service.spec):
         return others + STARTS_EMPTY
-    warning = (MAY_REPLICATE if group_of(snapshot, service.spec) else "") + others
+    warning = (MAY_REPLICATE if cluster_members_of(snapshot, service.spec) else "") + others
     return warning and f"{warning}To give up its data: "
 
 
-def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
+def volume_recovery_commands(snapshot: Snapshot, volume: Volume) -> str:
     """The commands that let the services of a lost or conflicting volume run again, the best first.
 
     The text before them says what they lose."""
-    found = sort_newest_first(candidates(snapshot, volume.spec.name))
+    found = sort_newest_first(known_contents(snapshot, volume.spec.name))
     if quorum_using(snapshot, volume):
         return _recovery_for_quorum_member(snapshot, volume, found)
     found = _sort_candidates_for_advice(snapshot, volume, found)
-    unpin = commands_to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
+    unpin = commands_to_unpin(
+        snapshot, services_using_volume(snapshot, volume), volume.home.node_id, volume.home.removed.hostname
+    )
     remedies = _recovery_commands_with_effects(snapshot, volume, found, unpin)
     commands = ", or: ".join(f"{command} ({effect})" for command, effect in remedies[:MAX_REMEDIES])
     if unpin and unpin in commands:
-        commands = max(origin_of(snapshot, each.spec.labels) for each in users_of(snapshot, volume)).lasting(commands)
+        commands = max(
+            origin_of_settings(snapshot, each.spec.labels) for each in services_using_volume(snapshot, volume)
+        ).lasting(commands)
     may_start_empty = _start_empty_command(volume) in commands
-    others = warn_of_dependents(snapshot, users_of(snapshot, volume)) if may_start_empty else ""
+    others = warn_of_dependents(snapshot, services_using_volume(snapshot, volume)) if may_start_empty else ""
     return _data_loss_warning(snapshot, volume, found, others) + commands
 
 
@@ -97,19 +101,21 @@ def _start_empty_command(volume: Volume) -> str:
     return swarmctl("volume promote --empty {}", volume.spec.name)
 
 
-def _sort_candidates_for_advice(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> list[Candidate]:
+def _sort_candidates_for_advice(
+    snapshot: Snapshot, volume: Volume, found: Sequence[VolumeContents]
+) -> list[VolumeContents]:
     """Sorts the candidates: the files in use first, and copies on nodes that a failover would avoid last."""
     ordered = list(found)
     if runs_despite_backup(snapshot, volume):
         ordered.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
-    if default := default_copy(snapshot, volume):
+    if default := default_copy_to_promote(snapshot, volume):
         avoided = {each.node.id for each in copies_to_avoid(snapshot, volume, default, copies_of(snapshot, volume))}
         ordered.sort(key=lambda each: not each.is_own and each.node_id in avoided)
     return ordered
 
 
 def _recovery_commands_with_effects(
-    snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], unpin: str
+    snapshot: Snapshot, volume: Volume, found: Sequence[VolumeContents], unpin: str
 ) -> list[tuple[str, str]]:
     """Each command that recovers the volume, with a description of its effect.
 
@@ -133,20 +139,20 @@ def _recovery_commands_with_effects(
     return remedies
 
 
-def _is_reachable_and_has_files(candidate: Candidate) -> bool:
+def _is_reachable_and_has_files(candidate: VolumeContents) -> bool:
     return candidate.is_reachable and not candidate.is_empty
 
 
-def _has_only_backups(volume: Volume, found: Sequence[Candidate]) -> bool:
+def _has_only_backups(volume: Volume, found: Sequence[VolumeContents]) -> bool:
     return bool(found) and not volume.home.node_id and all(each.node is None for each in found)
 
 
-def _data_loss_warning(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], others: str) -> str:
+def _data_loss_warning(snapshot: Snapshot, volume: Volume, found: Sequence[VolumeContents], others: str) -> str:
     """The warning that says which writes the recovery commands lose.
 
     Empty if the volume is not lost, and no other data seems to be at risk. `others` is the warning about other
     services, if there is one."""
-    risks = (MAY_REPLICATE if may_be_member(snapshot, volume) else "") + others
+    risks = (MAY_REPLICATE if may_belong_to_cluster_member(snapshot, volume) else "") + others
     if not risks and not _has_lost_primary_node(snapshot, volume):
         return ""
     loss = "lose the writes that are missing from the copy or backup that you use"
@@ -158,7 +164,7 @@ def _data_loss_warning(snapshot: Snapshot, volume: Volume, found: Sequence[Candi
     return f"{subject} {loss}. To accept that: "
 
 
-def _recovery_for_quorum_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
+def _recovery_for_quorum_member(snapshot: Snapshot, volume: Volume, found: Sequence[VolumeContents]) -> str:
     """The command that recovers the volume of a member of a self-replicating cluster, such as etcd.
 
     The member continues with the newest files that it wrote itself, or else starts empty."""
@@ -170,9 +176,14 @@ def _recovery_for_quorum_member(snapshot: Snapshot, volume: Volume, found: Seque
         and not _has_lost_primary_node(snapshot, volume)
     ):
         return f"{_command_to_continue_from(snapshot, volume, best, found)} ({_describe_recovery(volume, best)})"
-    unpin = commands_to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
+    unpin = commands_to_unpin(
+        snapshot, services_using_volume(snapshot, volume), volume.home.node_id, volume.home.removed.hostname
+    )
     return (
-        warn_of_dependents(snapshot, users_of(snapshot, volume)) + STARTS_EMPTY + unpin + _start_empty_command(volume)
+        warn_of_dependents(snapshot, services_using_volume(snapshot, volume))
+        + STARTS_EMPTY
+        + unpin
+        + _start_empty_command(volume)
     )
 
 
@@ -194,11 +205,11 @@ def commands_to_unpin(snapshot: Snapshot, services: Iterable[Service], node_id: 
 
 
 def _has_lost_primary_node(snapshot: Snapshot, volume: Volume) -> bool:
-    return bool(volume.home.node_id) and is_lost(snapshot, volume)
+    return bool(volume.home.node_id) and is_primary_lost(snapshot, volume)
 
 
-def _describe_recovery(volume: Volume, chosen: Candidate) -> str:
-    differing = 0 if chosen.is_own else report_of(chosen.node, volume).comparison.differing
+def _describe_recovery(volume: Volume, chosen: VolumeContents) -> str:
+    differing = 0 if chosen.is_own else volume_report_of(chosen.node, volume).comparison.differing
     if differing:
         return f"continues from {chosen}, which is known to differ in {file_count(differing)}"
     return f"continues from {chosen}"
@@ -206,28 +217,30 @@ def _describe_recovery(volume: Volume, chosen: Candidate) -> str:
 
 def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether tasks still use a volume that conflicts with its latest backup, and with nothing else."""
-    if is_lost(snapshot, volume):
+    if is_primary_lost(snapshot, volume):
         return False
     conflict = conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id])
     if conflict is None or conflict.stops_tasks or conflict.may_be_late_report:
         return False
-    users = {service.id for service in users_of(snapshot, volume)}
+    users = {service.id for service in services_using_volume(snapshot, volume)}
     return any(task.service_id in users and is_serving(task) for task in snapshot.tasks.on_node(volume.home.node_id))
 
 
-def _command_to_continue_from(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Sequence[Candidate]) -> str:
+def _command_to_continue_from(
+    snapshot: Snapshot, volume: Volume, chosen: VolumeContents, found: Sequence[VolumeContents]
+) -> str:
     name, node = volume.spec.name, chosen.node
     if node is None and (stack := _stack_with_backup_sets(snapshot, volume)):
         return swarmctl("stack restore {}", stack)
     if node is None:
         return swarmctl("volume restore --at latest --restart --node NODE {}", name)
-    default = default_copy(snapshot, volume)
+    default = default_copy_to_promote(snapshot, volume)
     is_default = not chosen.is_own and default is not None and default.node.id == node.id
     has_both = chosen.is_own and contents_on_node(found, node.id, own=False) is not None
     promote = swarmctl(
         "volume promote --node {} --own? {}", None if is_default else node_reference(snapshot, node), has_both, name
     )
-    commands = " && ".join(filter(None, (command_to_allow_node_for_users(snapshot, volume, node), promote)))
+    commands = " && ".join(filter(None, (commands_to_allow_node_for_volume(snapshot, volume, node), promote)))
     return origin_of_constraints(snapshot, volume, node).lasting(commands)
 
 
@@ -237,4 +250,4 @@ def _stack_with_backup_sets(snapshot: Snapshot, volume: Volume) -> str:
     in_sets = [
         each for each in snapshot.table(kinds.VOLUME) if each.backup.sets and each.spec.name.startswith(f"{stack}_")
     ]
-    return stack if volume in in_sets and len(in_sets) > 1 and is_lost(snapshot, volume) else ""
+    return stack if volume in in_sets and len(in_sets) > 1 and is_primary_lost(snapshot, volume) else ""

@@ -9,13 +9,13 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Node, Service
 
-from orchestrator.core.queries.advice import node_reference, origin_of
-from orchestrator.core.queries.replica_volumes import Sharing, common_volumes, sharing_of
+from orchestrator.core.queries.advice import node_reference, origin_of_settings
+from orchestrator.core.queries.replica_volumes import VolumeSharing, volume_sharing_of, volumes_written_by_all_replicas
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.homes import users_of
+from orchestrator.core.volumes.primary_nodes import services_using_volume
 from orchestrator.core.volumes.replicas import volumes_written_by
 from orchestrator.features.findings.finding import finding
 
@@ -48,15 +48,19 @@ def split_replica_findings(snapshot: Snapshot, service: Service) -> Iterator[Fin
 def _volumes_meant_to_be_shared(snapshot: Snapshot, service: Service) -> list[str]:
     """The local volumes in which all replicas should see the same files. Empty if the user chose separate volumes."""
     spec = service.spec
-    names = [name for name in common_volumes(snapshot, spec) if not has_primary(volume_named(snapshot, name))]
+    names = [
+        name
+        for name in volumes_written_by_all_replicas(snapshot, spec)
+        if not has_primary(volume_named(snapshot, name))
+    ]
     if not names or asks_for_own_volumes(spec):
         return []
-    match sharing_of(snapshot, service):
-        case Sharing.SHARED:
+    match volume_sharing_of(snapshot, service):
+        case VolumeSharing.SHARED:
             return names
-        case Sharing.SEPARATE if not names_slot(spec):  # an earlier release has guessed that it is a database
+        case VolumeSharing.SEPARATE if not names_slot(spec):  # an earlier release has guessed that it is a database
             return names
-        case Sharing.UNDECLARED:
+        case VolumeSharing.UNDECLARED:
             return sorted(volumes_written_by(snapshot, service).intersection(names))
     return []
 
@@ -72,12 +76,14 @@ def _advice_to_share_or_separate_volumes(
     snapshot: Snapshot, service: Service, names: list[str], nodes: list[Node]
 ) -> str:
     kept, other = (node_reference(snapshot, node) for node in nodes[:2])
-    users = sorted({each.spec.name for name in names for each in users_of(snapshot, volume_named(snapshot, name))})
+    users = sorted(
+        {each.spec.name for name in names for each in services_using_volume(snapshot, volume_named(snapshot, name))}
+    )
     promotions = (swarmctl("volume promote --own --node {} {}", kept, name) for name in names)
     join = " && ".join((swarmctl("service stop {}", users), *promotions, swarmctl("service start {}", users)))
     save = swarmctl("volume backup --node {} {} > ARCHIVE", other, names[0])
     spread = swarmctl("service update --placement-pref-add spread=node.id {}", service.spec.name)
     return (
         f"save the files that only the other nodes have (`{save}`), and continue with those of {kept}: `{join}`. "
-        f"Or, if each node should have its own: {origin_of(snapshot, service.spec.labels).lasting(spread)}"
+        f"Or, if each node should have its own: {origin_of_settings(snapshot, service.spec.labels).lasting(spread)}"
     )

@@ -13,7 +13,7 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import nodes_reporting_volume
-from orchestrator.core.volumes.homes import copies_of, users_of
+from orchestrator.core.volumes.primary_nodes import copies_of, services_using_volume
 from orchestrator.features.findings.finding import NOTE, finding
 
 
@@ -38,14 +38,14 @@ def disk_space_finding(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> 
             advice = (
                 f"enlarge the disk of {node_reference(snapshot, node)}, or free {memory(size - there.room_bytes)} on it"
             )
-            if node is holder and (service := next(users_of(snapshot, volume), None)):
+            if node is holder and (service := next(services_using_volume(snapshot, volume), None)):
                 move = swarmctl("service move {} NODE", service.spec.name)
                 advice += f". Or choose a node with room for twice the volume: {move}"
             return finding("volume", spec.name, "no-room", problem, advice, severity=NOTE)
     return None
 
 
-def room_warnings(snapshot: Snapshot, specs: Iterable[VolumeSpec]) -> Iterator[str]:
+def disk_space_warnings(snapshot: Snapshot, specs: Iterable[VolumeSpec]) -> Iterator[str]:
     """Yields the warnings for a deployment of these volumes, if their backups or copies would lack disk space."""
     for spec in specs:
         if lack := disk_space_finding(snapshot, volume_named(snapshot, spec.name), spec):

@@ -21,30 +21,30 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.core.queries.advice import node_reference, node_references, origin_of
+from orchestrator.core.queries.advice import node_reference, node_references, origin_of_settings
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import candidates, conflict_on, contents_on_node, nodes_reporting_volume
-from orchestrator.core.volumes.copies import awaited_until, can_receive
-from orchestrator.core.volumes.failover import successor_copy
-from orchestrator.core.volumes.homes import (
-    CompleteCopy,
-    command_to_allow_node_for_users,
-    copies_of,
-    default_copy,
-    describe_loss,
-    is_lost,
-    is_missing_on_primary,
-    newest_copy,
-    origin_of_constraints,
-    report_of,
-    uncopied_sibling_volume,
-    users_of,
-)
+from orchestrator.core.volumes.contents import conflict_on, contents_on_node, known_contents, nodes_reporting_volume
+from orchestrator.core.volumes.copies import can_receive_volume, copy_node_awaited_until
+from orchestrator.core.volumes.failover import copy_for_failover
 from orchestrator.core.volumes.leftovers import leftovers_of
 from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.primary_nodes import (
+    CompleteCopy,
+    commands_to_allow_node_for_volume,
+    copies_of,
+    default_copy_to_promote,
+    describe_loss,
+    is_missing_on_primary,
+    is_primary_lost,
+    newest_copy,
+    origin_of_constraints,
+    services_using_volume,
+    uncopied_sibling_volume,
+    volume_report_of,
+)
 from orchestrator.core.volumes.sets import failover_time, volumes_with_later_writes
 from orchestrator.core.volumes.waits import describe_undecided_contents
 from orchestrator.features.findings.causes import (
@@ -61,7 +61,11 @@ from orchestrator.features.findings.storage.data import commands_to_return_to_sn
 from orchestrator.features.findings.storage.ignored import ignored_contents_findings
 from orchestrator.features.findings.storage.leftovers import leftover_findings
 from orchestrator.features.findings.storage.majorities import add_quorum_state
-from orchestrator.features.findings.storage.remedies import command_to_set_copies, remedy_commands, runs_despite_backup
+from orchestrator.features.findings.storage.remedies import (
+    command_to_set_copies,
+    runs_despite_backup,
+    volume_recovery_commands,
+)
 from orchestrator.features.findings.storage.room import disk_space_finding
 
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
@@ -106,7 +110,7 @@ def _findings_of_volume(snapshot: Snapshot, volume: types.Volume, now: float) ->
     is_restored = seconds_of(volume.rewind.at) > (since := seconds_of(volume.home.since))
     if volume.home.HasField("contents_at") and now - since < MENTIONED_FOR and not is_restored:
         yield _lost_writes_finding(snapshot, volume)
-    yield from other_contents_findings(snapshot, volume.spec.name, volume.home.node_id)
+    yield from files_on_other_nodes_findings(snapshot, volume.spec.name, volume.home.node_id)
 
 
 def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
@@ -114,11 +118,11 @@ def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume, now: floa
 
     Either its primary node is lost, or its contents may not be the newest."""
     name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
-    if volume.home.node_id and is_lost(snapshot, volume):
+    if volume.home.node_id and is_primary_lost(snapshot, volume):
         return _lost_volume_finding(snapshot, volume, now)
     if not (problem := _describe_conflict(snapshot, volume)):
         return None
-    advice = f"choose its contents; the others are kept: {remedy_commands(snapshot, volume)}"
+    advice = f"choose its contents; the others are kept: {volume_recovery_commands(snapshot, volume)}"
     if runs_despite_backup(snapshot, volume):
         problem += "; its tasks keep running, but no new one can start"
         advice = f"if another swarm uses {volume.spec.backups.target}, turn its backups off. Then {advice}"
@@ -128,7 +132,9 @@ def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume, now: floa
 
 def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
     """Whether the volume is reported as in conflict: it is not lost, but a user must choose which files to use."""
-    return not (volume.home.node_id and is_lost(snapshot, volume)) and bool(_describe_conflict(snapshot, volume))
+    return not (volume.home.node_id and is_primary_lost(snapshot, volume)) and bool(
+        _describe_conflict(snapshot, volume)
+    )
 
 
 def _describe_conflict(snapshot: Snapshot, volume: types.Volume) -> str:
@@ -140,8 +146,10 @@ def _describe_conflict(snapshot: Snapshot, volume: types.Volume) -> str:
 def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> CompleteCopy | None:
     """The copy to which a lost volume will fail over by itself, or None."""
     primary = snapshot.nodes.get(volume.home.node_id)
-    fails_over = volume.spec.copies.HasField("failover") and (primary is None or report_of(primary, volume).leased)
-    return successor_copy(snapshot, volume) if fails_over and is_lost(snapshot, volume) else None
+    fails_over = volume.spec.copies.HasField("failover") and (
+        primary is None or volume_report_of(primary, volume).leased
+    )
+    return copy_for_failover(snapshot, volume) if fails_over and is_primary_lost(snapshot, volume) else None
 
 
 def _expected_failover_time(snapshot: Snapshot, volume: types.Volume) -> float:
@@ -165,7 +173,7 @@ def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
     primary, copy = snapshot.nodes.get(volume.home.node_id), copy_that_takes_over(snapshot, volume)
     where, gone = describe_loss(snapshot, volume), is_missing_on_primary(snapshot, volume)
     back = "let its host join again" if primary is None else f"bring the {'files' if gone else 'node'} back"
-    advice = f"{back}. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
+    advice = f"{back}. Or continue elsewhere: {volume_recovery_commands(snapshot, volume)}"
     since = seconds_of(primary.status.since) if primary is not None and not gone else 0.0
     short = ""
     if copy is not None:
@@ -174,7 +182,7 @@ def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
         if at := _expected_failover_time(snapshot, volume):
             where += f" at {show_time(at, '', seconds=True)}"
             short = _describe_imminent_failover(copy, at - now)
-    if best := copy or default_copy(snapshot, volume):
+    if best := copy or default_copy_to_promote(snapshot, volume):
         which = "that copy" if copy else f"its copy on {node_name(best.node)}"
         where += f"; {which} dates from {_format_copy_time(best)}, and {last_compared(best.held.comparison)}"
     severity = CRITICAL if copy is None else WARNING
@@ -195,7 +203,7 @@ def _moving_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
     source, target = map(snapshot.nodes.name_of, (volume.home.node_id, volume.home.next_node_id))
     problem, node = _last_copy_error(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
     here = node_references(snapshot, [volume.home.node_id])
-    back, held = swarmctl("volume move {} {}", volume.spec.name, here), report_of(node, volume)
+    back, held = swarmctl("volume move {} {}", volume.spec.name, here), volume_report_of(node, volume)
     moves = f"moves from {source} to {target}"
     if held.compared_bytes and held.size_bytes and not held.compared_with and not volume.home.HasField("leaving_since"):
         moves += f"; {min(100, 100 * held.compared_bytes // held.size_bytes)}% of the copy there is compared"
@@ -226,7 +234,7 @@ def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
             causes, finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", remedy)
         )
     reason = f": {problem}" if problem else "" if len(volume.copies) >= wanted else ": no other node can hold one"
-    is_busy = not reason and all(can_receive(snapshot.nodes.get(copy.node_id)) for copy in volume.copies)
+    is_busy = not reason and all(can_receive_volume(snapshot.nodes.get(copy.node_id)) for copy in volume.copies)
     newest = f", the newest of {_format_copy_time(copies[0])} on {node_name(copies[0].node)}" if copies else ""
     found = finding(
         "volume",
@@ -241,25 +249,25 @@ def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
 
 def _causes_of_late_copies(snapshot: Snapshot, volume: types.Volume, recent: Sequence[CompleteCopy]) -> Causes:
     """The problems of the nodes that should have copies. Empty if a healthy node lacks a recent copy too."""
-    healthy = {copy.node.id for copy in recent if can_receive(copy.node)}
+    healthy = {copy.node.id for copy in recent if can_receive_volume(copy.node)}
     others = (snapshot.nodes.get(copy.node_id) for copy in volume.copies if copy.node_id not in healthy)
     return causes_of_all(map(causes_if_down_or_full, others))
 
 
 def slow_copies_finding(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCopies) -> Finding | None:
     """The finding for a volume whose primary node cannot make copies as often as `copies` asks. Otherwise None."""
-    report, name = report_of(snapshot.nodes.get(volume.home.node_id), volume), volume.spec.name
+    report, name = volume_report_of(snapshot.nodes.get(volume.home.node_id), volume), volume.spec.name
     possible, wanted = seconds_of(report.shortest_interval), seconds_of(copies.every) or DEFAULT_COPY_INTERVAL
     if not copies.count or report.problem or possible <= wanted:
         return None
     problem = f"gets a copy only every {duration(possible)}, not every {duration(wanted)}, because copying takes long"
     command = swarmctl("volume update --every {} {}", duration(60 * math.ceil(1.25 * possible / 60)), name)
-    command = origin_of(snapshot, volume.spec.labels).lasting(command)
+    command = origin_of_settings(snapshot, volume.spec.labels).lasting(command)
     advice = f"give its nodes faster disks, or accept older copies: {command}"
     return finding("volume", name, "copies-slow", problem, advice, severity=WARNING)
 
 
-def interval_warnings(snapshot: Snapshot, specs: Iterable[types.VolumeSpec]) -> Iterator[str]:
+def copy_interval_warnings(snapshot: Snapshot, specs: Iterable[types.VolumeSpec]) -> Iterator[str]:
     """Yields a deployment's warning for each volume that cannot be copied as often as its spec asks."""
     for spec in specs:
         if slow := slow_copies_finding(snapshot, volume_named(snapshot, spec.name), spec.copies):
@@ -268,7 +276,7 @@ def interval_warnings(snapshot: Snapshot, specs: Iterable[types.VolumeSpec]) -> 
 
 def _advice_after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: float) -> str:
     for node in filter(None, (snapshot.nodes.get(copy.node_id) for copy in volume.copies)):
-        until = awaited_until(node)
+        until = copy_node_awaited_until(node)
         is_awaited = node.status.state == types.NODE_STATE_DOWN and node.spec.availability != types.AVAILABILITY_DRAIN
         if is_awaited and now < until:
             return (
@@ -285,7 +293,7 @@ def _unusable_copies_finding(snapshot: Snapshot, volume: types.Volume) -> Findin
         problem = f"has a copy, but its tasks also need the volume {other}, which has none"
         advice = command_to_set_copies(snapshot, volume_named(snapshot, other), 1)
         return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
-    if copy is None or not (allow := command_to_allow_node_for_users(snapshot, volume, copy.node)):
+    if copy is None or not (allow := commands_to_allow_node_for_volume(snapshot, volume, copy.node)):
         return None
     problem = f"has its copy on {node_name(copy.node)}, where constraints forbid its tasks"
     advice = f"to allow them: {origin_of_constraints(snapshot, volume, copy.node).lasting(allow)}"
@@ -336,13 +344,13 @@ def _advice_to_read_files(snapshot: Snapshot, node: types.Node, volume: str) -> 
     )
 
 
-def other_contents_findings(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
+def files_on_other_nodes_findings(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
     """Reports the files that other nodes have of a volume that is in use on `node_id`.
 
     The module `leftovers` reports the files that moves left behind, so they are omitted here. Older files are safe to
     remove once their node has compared them with the volume. So are the files of a replaced member of a cluster such as
     etcd, because it must never use them again."""
-    found = candidates(snapshot, name)
+    found = known_contents(snapshot, name)
     ours = contents_on_node(found, node_id, own=True)
     shown: list[str] = []
     older: list[str] = []
@@ -400,7 +408,7 @@ def _is_removable_superseded_volume(snapshot: Snapshot, node: types.Node, used: 
         return False
     if has_only_differing_files(snapshot, used) or _is_scheduled_for_removal(node, used.name):
         return False
-    return not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name))))
+    return not any(services_using_volume(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name))))
 
 
 def _superseded_contents_finding(

@@ -28,24 +28,28 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.advice import node_reference, origin_of
+from orchestrator.core.queries.advice import node_reference, origin_of_settings
 from orchestrator.core.queries.pods import planned_pod_revision
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.dependents import warn_of_dependents
-from orchestrator.core.volumes.directories import Directory, directories_of, directories_of_service
-from orchestrator.core.volumes.homes import (
+from orchestrator.core.volumes.directories import (
+    PinningDirectory,
+    directories_pinning_service,
+    directories_pinning_task,
+)
+from orchestrator.core.volumes.members import may_belong_to_cluster_member, quorum_using
+from orchestrator.core.volumes.primary_nodes import (
     command_to_allow_node,
     has_slot_volumes,
-    users_of,
+    services_using_volume,
 )
-from orchestrator.core.volumes.members import may_be_member, quorum_using
-from orchestrator.core.volumes.slots import volumes_of
+from orchestrator.core.volumes.slots import volume_locations_of_slot
 from orchestrator.core.volumes.stranded import (
-    DataPlace,
-    has_one_place,
+    SlotDataLocation,
+    do_all_tasks_share_files,
     is_stranded,
-    places_of_service,
+    slot_locations_of_service,
     stranded_nodes_by_volume,
 )
 from orchestrator.core.volumes.waits import remedy_of
@@ -54,7 +58,7 @@ from orchestrator.features.findings.storage.remedies import (
     STARTS_EMPTY,
     commands_to_unpin,
     empty_start_warning,
-    remedy_commands,
+    volume_recovery_commands,
 )
 
 _MISSING_PATH_ADVICE = (
@@ -63,24 +67,24 @@ _MISSING_PATH_ADVICE = (
 )
 
 
-def advise_task(snapshot: Snapshot, task: Task) -> str:
+def advice_for_waiting_task(snapshot: Snapshot, task: Task) -> str:
     """What a user can do for a task that waits for its data. Empty for other tasks."""
     if cause_of(task.status) == TASK_CAUSE_AWAITS_PATH:
         return _MISSING_PATH_ADVICE
     if (remedy := remedy_of(task)) is None:
         return ""
     pod = planned_pod_revision(snapshot, task)
-    return advise(snapshot, task, pod.spec.task if pod else TaskSpec(), remedy)
+    return advice_for_data_wait(snapshot, task, pod.spec.task if pod else TaskSpec(), remedy)
 
 
 def explain_wait(snapshot: Snapshot, task: Task) -> str:
     """The task's status message. For a task that waits for its data, the result has the problem and the full advice."""
-    if cause_of(task.status) != TASK_CAUSE_AWAITS_DATA or not (advice := advise_task(snapshot, task)):
+    if cause_of(task.status) != TASK_CAUSE_AWAITS_DATA or not (advice := advice_for_waiting_task(snapshot, task)):
         return task.status.message
     return f"{task.status.remedy.problem}; {advice}"
 
 
-def advise(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy: Remedy) -> str:
+def advice_for_data_wait(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy: Remedy) -> str:
     """The advice for a task that waits for its data for the reason in `remedy`.
 
     `spec` covers the task and its sidecars. Empty if `remedy` names a node that has been removed since."""
@@ -93,19 +97,19 @@ def advise(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy: Remedy) -> st
             on_node = _slot_data_on_node(snapshot, task, spec, data)
             advice = _advice_if_node_is_up(snapshot, task, service, node, on_node)
         case Remedy.KIND_NODE_UNUSABLE if volume.home.node_id:
-            advice = f"{back}. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
+            advice = f"{back}. Or continue elsewhere: {volume_recovery_commands(snapshot, volume)}"
         case Remedy.KIND_NODE_UNUSABLE:
             commands = _commands_if_node_is_lost(
                 snapshot, service, data, _slot_data_on_node(snapshot, task, spec, data)
             )
             advice = f"{back}. Or continue elsewhere: {commands}"
         case Remedy.KIND_FILES_MISSING if volume.home.node_id:
-            advice = f"bring the files back. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
+            advice = f"bring the files back. Or continue elsewhere: {volume_recovery_commands(snapshot, volume)}"
         case Remedy.KIND_FILES_MISSING if node is not None:
             commands = _commands_if_files_are_missing(snapshot, service, data.name, node)
             advice = f"bring the files back. Or start empty: {commands}"
         case Remedy.KIND_CONFLICT:
-            advice = f"choose its contents: {remedy_commands(snapshot, volume_named(snapshot, data.name))}"
+            advice = f"choose its contents: {volume_recovery_commands(snapshot, volume_named(snapshot, data.name))}"
         case Remedy.KIND_VOLUMES_APART:
             advice = (
                 f"to bring them together: {swarmctl('service move {} NODE', _service_move_argument(snapshot, task))}"
@@ -138,7 +142,7 @@ class _SlotDataOnNode(NamedTuple):
 
 def _slot_data_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> _SlotDataOnNode:
     service = snapshot.services.get(task.service_id) or Service()
-    found = (each for each in directories_of(snapshot, task) if each.data.node_id == data.node_id)
+    found = (each for each in directories_pinning_task(snapshot, task) if each.data.node_id == data.node_id)
     directories = [_directory_reference(snapshot, task, each) for each in found]
     names = sorted(_slot_volumes_on_node(snapshot, task, spec, data))
     return _SlotDataOnNode(
@@ -156,7 +160,7 @@ def _advice_if_node_is_up(
     The options that keep the data come first."""
     names, warning = on_node.volumes, empty_start_warning(snapshot, service)
     may_move = not on_node.give_up_directories and all(
-        has_one_place(snapshot, volume_named(snapshot, name)) for name in names
+        do_all_tasks_share_files(snapshot, volume_named(snapshot, name)) for name in names
     )
     # Only its directories keep its volumes from moving, so these need not be given up.
     without = (
@@ -178,7 +182,7 @@ def _commands_if_node_is_lost(snapshot: Snapshot, service: Service, data: SlotDa
     else:
         restores = (swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name) for name in on_node.volumes)
         commands += f"{' && '.join(restores)}, or without a backup: {unpin}{on_node.give_up_all}"
-    return origin_of(snapshot, service.spec.labels).lasting(commands) if unpin else commands
+    return origin_of_settings(snapshot, service.spec.labels).lasting(commands) if unpin else commands
 
 
 def _commands_if_files_are_missing(snapshot: Snapshot, service: Service, name: str, node: Node) -> str:
@@ -199,18 +203,20 @@ def _slot_volumes_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: 
     """The names of the slot's volumes that are on the same node as `data`, and have no primary node.
 
     If `data` is a volume, the result includes it."""
-    plain = [each.name for each in volumes_of(snapshot, task, spec) if each.node_id == data.node_id]
+    plain = [each.name for each in volume_locations_of_slot(snapshot, task, spec) if each.node_id == data.node_id]
     names = [name for name in plain if not volume_named(snapshot, name).home.node_id]
     if data.kind == SlotData.KIND_VOLUME and data.name not in names:
         names.append(in_slot(data.name, task.service_name, task.slot))
     return names
 
 
-def _directory_reference(snapshot: Snapshot, task: Task, directory: Directory) -> str:
+def _directory_reference(snapshot: Snapshot, task: Task, directory: PinningDirectory) -> str:
     """How a command names the directory: `web:/srv`, or `web.2:/srv` if that could mean several slots."""
-    alike = (other for other in directories_of_service(snapshot, directory.service) if str(other) == str(directory))
+    alike = (
+        other for other in directories_pinning_service(snapshot, directory.service) if str(other) == str(directory)
+    )
     is_ambiguous = _has_stranded_data_on_other_node(
-        snapshot, [DataPlace(*other) for other in alike], directory.data.node_id
+        snapshot, [SlotDataLocation(*other) for other in alike], directory.data.node_id
     )
     slot = f".{task.slot}" if is_ambiguous else ""
     return f"{directory.service.spec.name}{slot}:{directory.data.name}"
@@ -231,7 +237,7 @@ def _options_that_keep_data(
         activate = swarmctl("node update --availability active {}", node_reference(snapshot, node))
         yield f"let that node run tasks again: {activate}"
     elif allow := command_to_allow_node(service, node):
-        yield f"allow it to run on that node: {origin_of(snapshot, service.spec.labels).lasting(allow)}"
+        yield f"allow it to run on that node: {origin_of_settings(snapshot, service.spec.labels).lasting(allow)}"
     elif not may_move:
         yield "remove what keeps it from running on that node"
 
@@ -239,14 +245,14 @@ def _options_that_keep_data(
 def _volume_references(snapshot: Snapshot, task: Task, service: Service, names: Sequence[str]) -> Iterator[str]:
     """Yields the arguments for `volume promote` that select these volumes of this slot, and none on another node."""
     own: dict[str, str] = {}
-    for each in places_of_service(snapshot, service, names) if service.id else ():
+    for each in slot_locations_of_service(snapshot, service, names) if service.id else ():
         if each.data.slot == task.slot:
             own.setdefault(each.data.name, each.data.node_id)
     for name, node_ids in stranded_nodes_by_volume(snapshot, names).items():
         yield f"{task.service_name}.{task.slot}:{name}" if own.get(name) and node_ids - {own[name]} else name
 
 
-def _has_stranded_data_on_other_node(snapshot: Snapshot, places: Sequence[DataPlace], node_id: str) -> bool:
+def _has_stranded_data_on_other_node(snapshot: Snapshot, places: Sequence[SlotDataLocation], node_id: str) -> bool:
     return any(each.data.node_id != node_id and is_stranded(snapshot, each) for each in places)
 
 
@@ -257,12 +263,12 @@ def _commands_to_bring_volume_to_node(
     if holder.status.state == NODE_STATE_READY:
         yield swarmctl("service move {} {}", _service_move_argument(snapshot, task), node) + " (takes the volume along)"
     volume, empty = volume_named(snapshot, name), swarmctl("volume promote --empty --node {} {}", node, name)
-    others = warn_of_dependents(snapshot, users_of(snapshot, volume))
+    others = warn_of_dependents(snapshot, services_using_volume(snapshot, volume))
     if quorum_using(snapshot, volume):
         yield others + STARTS_EMPTY + empty
         return
     restore = swarmctl("volume restore --restart --node {} {} < ARCHIVE", node, name)
-    lead = f"{MAY_REPLICATE}Then, without" if may_be_member(snapshot, volume) else "without"
+    lead = f"{MAY_REPLICATE}Then, without" if may_belong_to_cluster_member(snapshot, volume) else "without"
     yield f"{lead} the writes since your archive: {restore}"
     yield f"without its contents; {others}To accept that: {empty}" if others else f"without its contents: {empty}"
 

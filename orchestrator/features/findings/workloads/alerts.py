@@ -16,42 +16,52 @@ from swarm.v1.types_pb2 import Alert, Service
 from orchestrator.core.queries.expressions import active_alerts, has_monitoring
 from orchestrator.core.queries.scraping import PORT_LABEL
 from orchestrator.core.store import Snapshot
-from orchestrator.features.findings.finding import NOTE, WARNING, OpenKind, Reading, ReadingKey, Trouble, finding
+from orchestrator.features.findings.finding import (
+    NOTE,
+    WARNING,
+    ExpressionProblem,
+    ExpressionResult,
+    OpenKind,
+    ReadingKey,
+    finding,
+)
 
 SLOW, AUTOSCALING = "slow-responses", "autoscaling"  # with the kinds of a service's alerts, they name its readings
 GRACE_PERIOD = 90.0  # seconds for which a trouble must last; a new task has no rate for a minute
 _TEXTS_BY_TROUBLE = {
-    Trouble.REFUSED: (
+    ExpressionProblem.REFUSED: (
         "Prometheus refuses the expression",
         "correct it; a common cause is an operator that finds several series with the same labels on one side",
     ),
-    Trouble.TOO_COSTLY: ("the expression takes too long", "let it read fewer series, or a shorter range"),
-    Trouble.SEVERAL_SERIES: ("the expression yields several series", "wrap it in sum(…) or max(…)"),
-    Trouble.NO_VALUE: (
+    ExpressionProblem.TOO_COSTLY: ("the expression takes too long", "let it read fewer series, or a shorter range"),
+    ExpressionProblem.SEVERAL_SERIES: ("the expression yields several series", "wrap it in sum(…) or max(…)"),
+    ExpressionProblem.NO_VALUE: (
         "the expression yields no number",
         "check its labels; if no series means 0, append `or vector(0)`",
     ),
-    Trouble.NO_METRIC: (
+    ExpressionProblem.NO_METRIC: (
         "no service of its stack exports {}",
         f"check the name, and that the exporter has the label {PORT_LABEL}",
     ),
 }
 
 
-def kind_of(alert: Alert) -> OpenKind:
+def finding_kind_of_alert(alert: Alert) -> OpenKind:
     return OpenKind(f"alert-{alert.name}")
 
 
 def reading_keys_of(snapshot: Snapshot, service: Service) -> list[ReadingKey]:
     """The keys of the PromQL expressions to evaluate for the service: its alerts, its latency and its autoscaling."""
-    kinds: list[str] = [kind_of(alert) for alert in active_alerts(snapshot, service)]
+    kinds: list[str] = [finding_kind_of_alert(alert) for alert in active_alerts(snapshot, service)]
     if not (service.removing or service.stopped):
         kinds += [SLOW] if service.spec.routes else []
         kinds += [AUTOSCALING] if service.spec.autoscale.expr and is_autoscaled(service.spec) else []
     return [(service.id, kind) for kind in kinds]
 
 
-def last_reading(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], service: Service, kind: str) -> Reading:
+def last_reading(
+    snapshot: Snapshot, readings: Mapping[ReadingKey, ExpressionResult], service: Service, kind: str
+) -> ExpressionResult:
     """Prometheus's last result for one expression of the service.
 
     Until Prometheus has answered this manager, an alert keeps firing if a notification about it was sent."""
@@ -60,10 +70,10 @@ def last_reading(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], ser
     cluster, team = snapshot.cluster, snapshot.teams.owner_of(service.spec.name)
     notices = (*(cluster.notifications.notices if cluster else ()), *(team.notifications.notices if team else ()))
     told = (each for each in notices if (each.type, each.name, each.kind) == ("service", service.spec.name, kind))
-    return Reading(next((seconds_of(each.at) for each in told), None))
+    return ExpressionResult(next((seconds_of(each.at) for each in told), None))
 
 
-def alert_findings(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading]) -> Iterator[Finding]:
+def alert_findings(snapshot: Snapshot, readings: Mapping[ReadingKey, ExpressionResult]) -> Iterator[Finding]:
     is_monitored = has_monitoring(snapshot)
     for service in snapshot.services:
         for found in (
@@ -85,17 +95,19 @@ def _monitoring_off_findings(snapshot: Snapshot, service: Service) -> Iterator[F
 
 
 def _expression_result_findings(
-    snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], service: Service
+    snapshot: Snapshot, readings: Mapping[ReadingKey, ExpressionResult], service: Service
 ) -> Iterator[Finding]:
     name = service.spec.name
     own = {kind: last_reading(snapshot, readings, service, kind) for _, kind in reading_keys_of(snapshot, service)}
     for alert in active_alerts(snapshot, service):
-        reading = own[kind_of(alert)]
+        reading = own[finding_kind_of_alert(alert)]
         if since := reading.firing_since:
             problem = f"has the alert {alert.name}: {alert.summary or ' '.join(alert.expr.split())}"
-            yield finding("service", name, kind_of(alert), problem, swarmctl("service logs {}", name), since=since)
+            yield finding(
+                "service", name, finding_kind_of_alert(alert), problem, swarmctl("service logs {}", name), since=since
+            )
         # Many counters appear only with their first event, so a healthy service may lack one.
-        severity = NOTE if reading.trouble is Trouble.NO_METRIC else WARNING
+        severity = NOTE if reading.trouble is ExpressionProblem.NO_METRIC else WARNING
         yield from _bad_expression_findings(name, f"cannot fire its alert {alert.name}", reading, severity)
     if AUTOSCALING in own:
         yield from _bad_expression_findings(name, "cannot scale by its expression", own[AUTOSCALING], WARNING)
@@ -105,7 +117,7 @@ def _expression_result_findings(
         yield finding("service", name, "slow-responses", problem, advice, since=since)
 
 
-def _bad_expression_findings(name: str, effect: str, reading: Reading, severity: str) -> Iterator[Finding]:
+def _bad_expression_findings(name: str, effect: str, reading: ExpressionResult, severity: str) -> Iterator[Finding]:
     if reading.trouble and reading.seen_at - reading.troubled_since >= GRACE_PERIOD:
         cause, advice = _TEXTS_BY_TROUBLE[reading.trouble]
         problem = f"{effect}: {cause.format(some_of(reading.missing))}"

@@ -14,14 +14,14 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding, FindingKey
 
 from orchestrator.core.controllers.dependencies import awaited_dependency
-from orchestrator.core.queries.node_filters import Refusals, full_demand
+from orchestrator.core.queries.node_filters import Refusals, all_node_requirements
 from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.services.clients import clients_using_ports
 from orchestrator.core.services.update_defaults import client_ports
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import is_ended, is_healthy, is_wanted
-from orchestrator.core.volumes.homes import is_lost
+from orchestrator.core.volumes.primary_nodes import is_primary_lost
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.causes import (
     Causes,
@@ -81,7 +81,7 @@ def _causes_of_wait_for_data(snapshot: Snapshot, remedy: types.Remedy) -> Causes
     if remedy.kind == types.Remedy.KIND_CONFLICT:
         return [cause("volume", remedy.data.name, "contents-conflict")]
     volume, of_node = volume_named(snapshot, remedy.data.name), causes_if_down(snapshot.nodes.get(remedy.data.node_id))
-    is_volume_lost = volume.home.node_id and is_lost(snapshot, volume)
+    is_volume_lost = volume.home.node_id and is_primary_lost(snapshot, volume)
     return [cause("volume", volume.spec.name, "home-lost"), *of_node] if is_volume_lost else of_node
 
 
@@ -92,7 +92,7 @@ def _causes_of_unplaced_task(
 
     A node is no cause if the task was already waiting when that node went down, unless the slot ran there."""
     revision = snapshot.revisions.get(task.revision_id)
-    demand = full_demand(snapshot, service.id, (revision or service).spec.task)
+    demand = all_node_requirements(snapshot, service.id, (revision or service).spec.task)
     for node in snapshot.nodes:
         was_waiting = seconds_of(task.meta.created_at) < seconds_of(node.status.since) and node.id != last_node_id
         if not (causes := causes_if_down_or_full(node)) or (was_waiting and causes_if_down(node)):
@@ -102,7 +102,9 @@ def _causes_of_unplaced_task(
         repaired.description.shutting_down = False
         repaired.description.ClearField("problems")
         tally = tally_node(snapshot, repaired, task.revision_id if causes_if_down(node) else "")
-        if not demand.static_refusal(repaired, Refusals()) and not demand.dynamic_refusal(tally, task, Refusals()):
+        if not demand.why_node_is_unsuitable(repaired, Refusals()) and not demand.why_node_has_no_room(
+            tally, task, Refusals()
+        ):
             yield from causes
 
 

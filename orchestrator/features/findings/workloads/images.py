@@ -9,7 +9,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Image, ImageVariant
 
 from orchestrator.core.images import catalog
-from orchestrator.core.images.holders import can_hold
+from orchestrator.core.images.holders import can_hold_images
 from orchestrator.core.queries.advice import node_references
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
@@ -39,7 +39,7 @@ def _describe_what_needs_image(snapshot: Snapshot, image: Image, running: list[s
     return f"the next build of {some_of(names)} needs" if names else ""
 
 
-def image_subject(snapshot: Snapshot, image: Image) -> str:
+def image_name_in_findings(snapshot: Snapshot, image: Image) -> str:
     """The name under which findings report the image."""
     name = catalog.name_in_use(snapshot, image) or next((each.name for each in image.names), "")
     return f"{name}@{image.id[7:19]}"
@@ -58,7 +58,7 @@ def _platform_variant_findings(
     ]
     if not (need := _describe_what_needs_image(snapshot, image, running)):
         return
-    name = image_subject(snapshot, image)
+    name = image_name_in_findings(snapshot, image)
     subject = f"for {show_platform(variant.platform)} " if image.index else ""
     others = [each for each in variant.holders if all(each.node_id != node.id for node in holders)]
     causes = [key for each in others if each.confirmed for key in causes_if_down(snapshot.nodes.get(each.node_id))]
@@ -73,7 +73,7 @@ def _platform_variant_findings(
         yield caused_by(causes, found)
         return
     problem = f"{subject}is only on node {node_name(holders[0])}, and {need} it"
-    asked = [each for each in others if not each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
+    asked = [each for each in others if not each.confirmed and can_hold_images(snapshot.nodes.get(each.node_id))]
     names = node_references(snapshot, (each.node_id for each in asked))
     if asked and all(now < seconds_of(each.since) + STALLED_AFTER for each in asked):
         found = finding("image", name, "image-one-holder", f"{problem}; {names} is fetching it", "", severity=NOTE)

@@ -24,7 +24,7 @@ from orchestrator.features.findings.finding import CRITICAL, WARNING, finding
 type Reports = list[tuple[types.Task, types.ClosedTask]]
 
 
-def listener_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def not_listening_findings(snapshot: Snapshot) -> Iterator[Finding]:
     by_service: dict[str, Reports] = defaultdict(list)
     for node in snapshot.nodes:
         if node.status.state == types.NODE_STATE_DOWN:

@@ -10,7 +10,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
@@ -48,7 +48,7 @@ def memory_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def _memory_advice(snapshot: Snapshot, service: Service, limit: int) -> str:
-    name, origin = service.spec.name, origin_of(snapshot, service.spec.labels)
+    name, origin = service.spec.name, origin_of_settings(snapshot, service.spec.labels)
     if limit:
         command = swarmctl("service update --limit-memory {}m {}", -(-2 * limit >> 20), name)
         return f"unless it leaks memory, raise the limit: {origin.lasting(command)}"

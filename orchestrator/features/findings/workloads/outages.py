@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.controllers.progress import Counts
+from orchestrator.core.controllers.progress import ServiceTaskCounts
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.queries.servers import is_public, is_server
 from orchestrator.core.queries.update_status import IN_PROGRESS
@@ -29,8 +29,8 @@ def start_timeout(service: types.Service) -> float:
     return STALLED_AFTER + seconds_of(service.spec.task.container.health.start_period)
 
 
-def why_down(
-    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: Counts, now: float
+def why_service_is_down(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: ServiceTaskCounts, now: float
 ) -> str:
     """Why no task runs although the controllers want one. Empty if the service is not down. `now` is the wall-clock time."""
     if counts.running or not counts.left or not counts.expected or is_job(service.spec):
@@ -47,8 +47,8 @@ def why_down(
     return stall_reason(snapshot, service, now) or state
 
 
-def abandoned_findings(
-    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: Counts
+def never_restarted_task_findings(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: ServiceTaskCounts
 ) -> Iterator[Finding]:
     """Reports missing tasks that nothing will start: they exited with 0, or no node can run their global service."""
     name = service.spec.name
@@ -84,7 +84,9 @@ def _newest_task_that_ran(tasks: Sequence[types.Task]) -> types.Task | None:
     return max(filter(has_run, tasks), key=lambda task: task.meta.created_index, default=None)
 
 
-def unready_task(snapshot: Snapshot, service: types.Service, counts: Counts, now: float) -> types.Task | None:
+def unready_task(
+    snapshot: Snapshot, service: types.Service, counts: ServiceTaskCounts, now: float
+) -> types.Task | None:
     """A task whose container runs but is not ready, or None.
 
     This includes a restarted task that starts too slowly. A task that starts during an update may take longer."""

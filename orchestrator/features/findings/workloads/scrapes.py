@@ -8,24 +8,24 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.queries.lookup import name_of_task
-from orchestrator.core.queries.scraping import PATH_LABEL, PORT_LABEL, scraped_tasks, scraping_of
+from orchestrator.core.queries.scraping import PATH_LABEL, PORT_LABEL, scrape_settings_of, scraped_tasks
 from orchestrator.core.store import Snapshot
-from orchestrator.features.findings.finding import NOTE, WARNING, Unscraped, finding
+from orchestrator.features.findings.finding import NOTE, WARNING, UnscrapedService, finding
 
 GRACE_PERIOD = 45.0  # seconds; Prometheus needs 35 to find and read a new task
 MAX_AGE = 60.0  # seconds after which an answer of Prometheus is ignored
 
 
-def scrape_findings(snapshot: Snapshot, unscraped: Mapping[str, Unscraped], now: float) -> Iterator[Finding]:
+def scrape_findings(snapshot: Snapshot, unscraped: Mapping[str, UnscrapedService], now: float) -> Iterator[Finding]:
     for service in (each for each in snapshot.services if not each.removing):
         try:
-            if scraping_of(service) is None:
+            if scrape_settings_of(service) is None:
                 continue
         except InvalidArgument as error:
             command = swarmctl("service update --label-add {} {}", f"{PORT_LABEL}=PORT", service.spec.name)
-            advice = origin_of(snapshot, service.spec.labels).lasting(command)
+            advice = origin_of_settings(snapshot, service.spec.labels).lasting(command)
             since = seconds_of(service.meta.updated_at)
             yield finding("service", service.spec.name, "invalid-label", str(error), advice, since=since)
             continue
@@ -38,7 +38,7 @@ def scrape_findings(snapshot: Snapshot, unscraped: Mapping[str, Unscraped], now:
             )
 
 
-def _failed_scrape_findings(snapshot: Snapshot, service: types.Service, seen: Unscraped) -> Iterator[Finding]:
+def _failed_scrape_findings(snapshot: Snapshot, service: types.Service, seen: UnscrapedService) -> Iterator[Finding]:
     names = {task.id: name_of_task(task) for task in scraped_tasks(snapshot, service)}
     failures = sorted((names[each.task_id], each) for each in seen.failures if each.task_id in names)
     if not failures:
@@ -55,7 +55,7 @@ def _failed_scrape_findings(snapshot: Snapshot, service: types.Service, seen: Un
     )
 
 
-def _missing_scrape_target_finding(service: types.Service, seen: Unscraped) -> Finding:
+def _missing_scrape_target_finding(service: types.Service, seen: UnscrapedService) -> Finding:
     state = "is scraped without limits, and its dashboard lacks its metrics" if seen.is_direct else "is not scraped"
     return finding(
         "service",

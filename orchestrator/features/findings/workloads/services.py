@@ -19,27 +19,27 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.core.controllers.disruption import find_lasting_block
 from orchestrator.core.controllers.drains import find_drain_block, tasks_without_successor
 from orchestrator.core.controllers.modes.global_mode import nodes_keeping_old_tasks
-from orchestrator.core.controllers.progress import Counts, TaskCounts
-from orchestrator.core.controllers.runs import is_skipped
+from orchestrator.core.controllers.progress import ServiceTaskCounts, TaskCounter
+from orchestrator.core.controllers.runs import is_last_run_skipped
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason
 from orchestrator.core.images.catalog import default_registry
-from orchestrator.core.queries.advice import origin_of
+from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.queries.stopping_tasks import describe_deadline, is_slow_to_stop, stop_deadline
+from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, is_slow_to_stop, stop_deadline
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services.crashes import (
-    crash_loop,
     crash_loop_began_at,
-    has_steady_task,
-    late_crashes,
-    newest_failed,
+    crashes_after_long_runs,
+    find_crash_loop,
+    has_task_without_recent_exits,
+    newest_failed_task,
 )
 from orchestrator.core.services.verdicts import crashing_release
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.states import has_run, is_ended, is_live
-from orchestrator.core.volumes import homes
-from orchestrator.core.volumes.slots import local_volumes
+from orchestrator.core.volumes import primary_nodes
+from orchestrator.core.volumes.slots import local_volume_names
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.causes import caused_by
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
@@ -48,12 +48,17 @@ from orchestrator.features.findings.storage.majorities import add_quorum_state_i
 from orchestrator.features.findings.storage.replicas import split_replica_findings
 from orchestrator.features.findings.storage.volumes import (
     advice_to_wait_for_failover,
+    files_on_other_nodes_findings,
     has_conflict,
-    other_contents_findings,
 )
-from orchestrator.features.findings.storage.waits import advise_task
+from orchestrator.features.findings.storage.waits import advice_for_waiting_task
 from orchestrator.features.findings.workloads.causes import causes_of_missing_tasks
-from orchestrator.features.findings.workloads.outages import abandoned_findings, start_timeout, unready_task, why_down
+from orchestrator.features.findings.workloads.outages import (
+    never_restarted_task_findings,
+    start_timeout,
+    unready_task,
+    why_service_is_down,
+)
 
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
 MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is mentioned
@@ -61,7 +66,7 @@ MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is men
 
 def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
     """Reports the problems of services. `now` is the wall-clock time."""
-    counts = TaskCounts(snapshot)
+    counts = TaskCounter(snapshot)
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
         if not service.removing and not service.spec.task.HasField("one_off"):
             with faults.guard(STEP, kinds.SERVICE, service.id):
@@ -81,7 +86,7 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
             yield from _slow_stop_findings(snapshot, service, now)
 
 
-def _task_findings(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:
+def _task_findings(snapshot: Snapshot, counts: TaskCounter, service: types.Service, now: float) -> Iterator[Finding]:
     """Reports the main reason why tasks do not run, a blocked update or drain, and recent events."""
     found = counts.of(service)
     # A slot that a drain leaves running gets one finding: it waits for its data, or it is held.
@@ -104,7 +109,7 @@ def _task_findings(snapshot: Snapshot, counts: TaskCounts, service: types.Servic
     else:
         for each in _slow_start_findings(snapshot, service, tasks, found, now):
             yield caused_by(causes_of_missing_tasks(snapshot, service, now), each, needs_advice=not each.note)
-    yield from abandoned_findings(snapshot, service, tasks, found)
+    yield from never_restarted_task_findings(snapshot, service, tasks, found)
     yield from _blocked_update_or_drain_findings(snapshot, service, found, now, is_drain_held=bool(held))
     yield from _recent_event_findings(snapshot, service, tasks, now)
 
@@ -125,7 +130,7 @@ def _waits_for_data_finding(
     snapshot: Snapshot,
     service: types.Service,
     task: types.Task,
-    found: Counts,
+    found: ServiceTaskCounts,
     now: float,
     *,
     severity: str,
@@ -133,9 +138,9 @@ def _waits_for_data_finding(
 ) -> Finding:
     """The finding for a service whose `task` waits for its data."""
     name, remedy = service.spec.name, remedy_of(task) or types.Remedy()
-    volumes = list(homes.volumes_with_primary(snapshot, service.spec.task, name, task.slot))
+    volumes = list(primary_nodes.volumes_with_primary(snapshot, service.spec.task, name, task.slot))
     failover = advice_to_wait_for_failover(snapshot, volumes)
-    where, advice = remedy.problem, failover or advise_task(snapshot, task)
+    where, advice = remedy.problem, failover or advice_for_waiting_task(snapshot, task)
     if volume := next((each for each in volumes if has_conflict(snapshot, each)), None):
         where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
     waits = f"waits for its data ({_describe_running_count(found)})"
@@ -148,14 +153,14 @@ def _waits_for_data_finding(
 
 
 def _crashing_finding(
-    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: ServiceTaskCounts, now: float
 ) -> Finding | None:
     """The finding for a service whose tasks keep failing. None for other services."""
     current, running = [task for task in tasks if not is_of_earlier_run(service, task)], _describe_running_count(found)
     if release := crashing_release(snapshot, service):
         severity = _severity_of_crashes(service, tasks, found, now)
         return crashing_finding(snapshot, service, release, now, running=running, severity=severity)
-    if is_skipped(snapshot, service) or not (loop := crash_loop(service, current, now)):
+    if is_last_run_skipped(snapshot, service) or not (loop := find_crash_loop(service, current, now)):
         return None
     return finding(
         "service",
@@ -168,13 +173,15 @@ def _crashing_finding(
     )
 
 
-def _severity_of_crashes(service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float) -> str:
+def _severity_of_crashes(
+    service: types.Service, tasks: Sequence[types.Task], found: ServiceTaskCounts, now: float
+) -> str:
     """Crashes are critical if no task runs steadily, even while one runs between two crashes."""
-    is_down = not is_job(service.spec) and not service.stopped and not has_steady_task(tasks, now)
+    is_down = not is_job(service.spec) and not service.stopped and not has_task_without_recent_exits(tasks, now)
     return CRITICAL if is_down else _severity_of_missing_tasks(service, found)
 
 
-def _failed_run_finding(counts: TaskCounts, service: types.Service) -> Finding | None:
+def _failed_run_finding(counts: TaskCounter, service: types.Service) -> Finding | None:
     """The finding for a job whose last run has failed. None for other services."""
     if (run := _last_ended_run(service)) is None or not run.failed:
         return None
@@ -187,7 +194,7 @@ def _failed_run_finding(counts: TaskCounts, service: types.Service) -> Finding |
 
 
 def _lacks_tasks_finding(
-    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, reason: str
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: ServiceTaskCounts, reason: str
 ) -> Finding:
     name, unplaced = service.spec.name, _unplaced_tasks(tasks)
     explain = swarmctl("service explain {}", name)
@@ -196,14 +203,14 @@ def _lacks_tasks_finding(
         name,
         "lacks-tasks",
         f"lacks tasks ({_describe_running_count(found)}): {reason}",
-        explain if unplaced else _advice_for_failed_task(snapshot, service, newest_failed(tasks)),
+        explain if unplaced else _advice_for_failed_task(snapshot, service, newest_failed_task(tasks)),
         severity=_severity_of_missing_tasks(service, found),
         since=_earliest_creation_time(unplaced),
     )
 
 
 def _blocked_update_or_drain_findings(
-    snapshot: Snapshot, service: types.Service, found: Counts, now: float, *, is_drain_held: bool
+    snapshot: Snapshot, service: types.Service, found: ServiceTaskCounts, now: float, *, is_drain_held: bool
 ) -> Iterator[Finding]:
     """Reports an update or a drain that cannot stop a task until a user acts."""
     may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
@@ -215,7 +222,7 @@ def _blocked_update_or_drain_findings(
 
 
 def _slow_start_findings(
-    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: ServiceTaskCounts, now: float
 ) -> Iterator[Finding]:
     """Reports a service that is stalled, down, not ready or still starting, although its tasks have not failed."""
     name, missing, unplaced = service.spec.name, _lacks_tasks(found), _unplaced_tasks(tasks)
@@ -239,7 +246,7 @@ def _slow_start_findings(
             severity=_severity_of_missing_tasks(service, found),
             since=since,
         )
-    elif why := why_down(snapshot, service, tasks, found, now):
+    elif why := why_service_is_down(snapshot, service, tasks, found, now):
         yield finding("service", name, "down", f"is down: {why}", advice, severity=CRITICAL)
     elif (unready := unready_task(snapshot, service, found, now)) is not None:
         which = task_name(name, unready.slot, unready.node_id)
@@ -262,7 +269,7 @@ def _slow_start_findings(
         yield finding("service", name, "starting", waits, advice, severity=NOTE)
 
 
-def _lacks_tasks(found: Counts) -> bool:
+def _lacks_tasks(found: ServiceTaskCounts) -> bool:
     """Whether fewer tasks run than the controllers try to run.
 
     The module `outages` reports the missing tasks that the controllers will not start."""
@@ -277,7 +284,7 @@ def _earliest_creation_time(tasks: Sequence[types.Task]) -> float:
     return min((seconds_of(task.meta.created_at) for task in tasks), default=0.0)
 
 
-def _severity_of_missing_tasks(service: types.Service, found: Counts) -> str:
+def _severity_of_missing_tasks(service: types.Service, found: ServiceTaskCounts) -> str:
     return CRITICAL if found.left and not found.healthy and not is_job(service.spec) else WARNING
 
 
@@ -292,7 +299,7 @@ def _slow_stop_findings(snapshot: Snapshot, service: types.Service, now: float) 
             "an old task that is finishing its" if len(old) == 1 else f"{len(old)} old tasks that are finishing their"
         )
         nodes = some_of(sorted({snapshot.nodes.name_of(task.node_id) for task in old}))
-        problem = f"has {what} work on {nodes} ({describe_deadline(snapshot, last, now)})"
+        problem = f"has {what} work on {nodes} ({describe_stop_deadline(snapshot, last, now)})"
         yield finding("service", name, "finishing", problem, swarmctl("service logs {}", name), severity=NOTE)
 
 
@@ -321,21 +328,21 @@ def _closed_route_findings(spec: types.ServiceSpec) -> Iterator[Finding]:
 
 
 def _maintenance_finding(snapshot: Snapshot, spec: types.ServiceSpec, routes: Sequence[str]) -> Finding:
-    advice = origin_of(snapshot, spec.labels).lasting("remove the option maintenance from the route")
+    advice = origin_of_settings(snapshot, spec.labels).lasting("remove the option maintenance from the route")
     if spec.maintenance:
         advice = swarmctl("service update --no-maintenance {}", spec.name)
     problem = f"is in maintenance at {some_of(routes)}"
     return finding("service", spec.name, "maintenance", problem, advice, severity=NOTE)
 
 
-def _canary_finding(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Finding:
+def _canary_finding(snapshot: Snapshot, counts: TaskCounter, service: types.Service, now: float) -> Finding:
     """The finding for a service with a canary: extra tasks that try a change before it replaces any task.
 
     Even a healthy canary gets a note, because it waits for a user's decision."""
     name, canary = service.spec.name, service.canary
     what, since = f"has a canary of revision {canary.revision}", seconds_of(canary.started_at)
     running, end = len(counts.canary_tasks(service)), swarmctl("service rollback {}", name)
-    crashing = crash_loop(service, [task for task in snapshot.tasks.of_service(service.id) if task.canary], now)
+    crashing = find_crash_loop(service, [task for task in snapshot.tasks.of_service(service.id) if task.canary], now)
     if why := canary.failure or (crashing.reason if crashing else ""):
         problem = f"{what} that {'is paused' if canary.failure else 'keeps failing'}: {why}"
         return finding("service", name, "canary-failed", problem, f"end it: {end}", since=since)
@@ -350,7 +357,7 @@ def _recent_event_findings(
 ) -> Iterator[Finding]:
     """Reports recent restarts, a recent rollback, and data that the service has left on other nodes."""
     name, update = service.spec.name, service.update_status
-    if again := late_crashes(service, tasks, now):
+    if again := crashes_after_long_runs(service, tasks, now):
         yield finding(
             "service",
             name,
@@ -377,7 +384,7 @@ def _recent_event_findings(
 
 def _advice_after_rollback(snapshot: Snapshot, service: types.Service) -> str:
     """The advice for a service whose update was rolled back."""
-    origin, stay = origin_of(snapshot, service.spec.labels), swarmctl("service update {}", service.spec.name)
+    origin, stay = origin_of_settings(snapshot, service.spec.labels), swarmctl("service update {}", service.spec.name)
     if rotation := _secret_or_config_update_to_repeat(snapshot, service):
         correct = f"correct the new content: `{rotation}`"
     elif origin.stack:
@@ -408,10 +415,10 @@ def _data_on_other_nodes_findings(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float
 ) -> Iterator[Finding]:
     """Reports volumes of a single-replica service that also exist on other nodes, if its task started recently."""
-    named = [name for name in local_volumes(snapshot, service.spec.task, with_fresh=False) if "{{" not in name]
+    named = [name for name in local_volume_names(snapshot, service.spec.task, with_fresh=False) if "{{" not in name]
     if (
         not named
-        or any(homes.volumes_with_primary(snapshot, service.spec.task))
+        or any(primary_nodes.volumes_with_primary(snapshot, service.spec.task))
         or most_replicas(service.spec) != 1
         or is_job(service.spec)
     ):
@@ -422,10 +429,10 @@ def _data_on_other_nodes_findings(
     current = ran[-1]
     if is_live(current) and now - seconds_of(current.status.running_since) < MOVED_FOR:
         for volume in named:
-            yield from other_contents_findings(snapshot, volume, current.node_id)
+            yield from files_on_other_nodes_findings(snapshot, volume, current.node_id)
 
 
-def _describe_running_count(counts: Counts) -> str:
+def _describe_running_count(counts: ServiceTaskCounts) -> str:
     ready = f", {counts.healthy} ready" if counts.healthy < counts.running else ""
     return f"{counts.running} of {counts.desired} running{ready}"
 
@@ -456,7 +463,7 @@ def _advice_for_failed_task(snapshot: Snapshot, service: types.Service, failed: 
     if failed is None or failed.status.state != types.TASK_STATE_REJECTED:
         return swarmctl("service logs --all {}", name)
     update = swarmctl("service update --image IMAGE {}", name)
-    correct = origin_of(snapshot, service.spec.labels).correct("its name", update)
+    correct = origin_of_settings(snapshot, service.spec.labels).correct("its name", update)
     if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_DENIED:
         registry = registry_of(service.spec.task.container.image, default_registry(snapshot))
         return f"{swarmctl('login {}', registry)}; if the image does not exist, {correct}"

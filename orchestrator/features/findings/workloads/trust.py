@@ -15,7 +15,7 @@ def trust_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if not trust.has_rules(snapshot):
         return
     for kind, name, uses in sorted(trust.running_images(snapshot)):
-        for use, rule, known in islice(trust.violations(snapshot, uses), 1):
+        for use, rule, known in islice(trust.find_trust_violations(snapshot, uses), 1):
             problem, advice = problem_of(known)
             problem = f'violates the trust rule "{rule.name}": its image {use.image} {problem}'
             yield finding(kind, name, "untrusted-image", problem, advice)

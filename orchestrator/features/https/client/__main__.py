@@ -18,7 +18,7 @@ LIFETIME = 3600  # seconds; only reached if the leader died, because it ends a j
 def main() -> None:
     signal.alarm(LIFETIME)
     logging.disable()  # the libraries log requests, which contain credentials
-    trust.use_in_new_sessions()
+    trust.install_default_adapter()
     job = AcmeJob.FromString(sys.stdin.buffer.read())
     with tempfile.TemporaryDirectory() as cache, contextlib.redirect_stdout(sys.stderr):
         # Without these, lexicon downloads the list of public suffixes into the home directory.

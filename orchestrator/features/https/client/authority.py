@@ -19,9 +19,9 @@ from swarm.version import VERSION
 
 from orchestrator.core.identity.authority import key_pem
 from orchestrator.features.https.client import dns_provider
-from orchestrator.features.https.client.problems import DomainProblem, reason
+from orchestrator.features.https.client.problems import DomainProblem, root_cause_text
 from orchestrator.features.https.client.trust import TrustingAdapter
-from orchestrator.features.https.issuers import host_of
+from orchestrator.features.https.issuers import issuer_host
 from orchestrator.features.https.orders import ORDER_FAILED, UNREACHABLE
 from orchestrator.features.https.upkeep import RATE_LIMIT
 
@@ -34,7 +34,7 @@ class HttpChallengeFailed(DomainProblem):
     """The authority did not validate the domain by HTTP-01."""
 
 
-def order(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
+def order_certificate(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
     """Orders a certificate for the domain, with the challenge DNS-01 if `by_dns` is set, and HTTP-01 otherwise.
 
     Raises DomainProblem."""
@@ -62,7 +62,7 @@ def order(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
     return Issued(chain_pem=chain, private_key_pem=key_pem(key), expires=leaf.not_valid_after_utc.timestamp())
 
 
-def suggested_renewals(job: AcmeJob, domains: Iterable[str]) -> dict[str, float]:
+def suggested_renewal_times(job: AcmeJob, domains: Iterable[str]) -> dict[str, float]:
     """Asks the authority when to renew the certificate of each domain. Returns the times by domain.
 
     It stops at the first error. A domain without a suggestion keeps the renewal time that follows from its
@@ -110,15 +110,15 @@ def _acme_client(job: AcmeJob, *, by_dns: bool = False) -> Iterator[ClientV2]:
             yield ClientV2(ClientV2.get_directory(job.spec.directory, network), network)
         except (errors.Error, JoseError, OSError, ValueError, LookupError, AttributeError, TypeError) as error:
             response = responses[-1] if responses else None
-            raise _problem_from_error(host_of(job.spec.directory), error, response, by_dns=by_dns) from error
+            raise _problem_from_error(issuer_host(job.spec.directory), error, response, by_dns=by_dns) from error
 
 
 def _problem_from_error(host: str, error: Exception, response: Any, *, by_dns: bool) -> DomainProblem:
     if response is None:
         advice = "check --acme-directory and the leader's connection; a private authority may need --acme-ca"
-        return DomainProblem(UNREACHABLE, f"{host} cannot be reached: {reason(error)}", advice)
+        return DomainProblem(UNREACHABLE, f"{host} cannot be reached: {root_cause_text(error)}", advice)
     if isinstance(error, OSError) and not isinstance(error, ValueError):  # bad JSON is both
-        return DomainProblem(UNREACHABLE, f"the connection to {host} broke: {reason(error)}")
+        return DomainProblem(UNREACHABLE, f"the connection to {host} broke: {root_cause_text(error)}")
     refusal = _acme_error_in(error)
     code = refusal.code if refusal is not None else None
     is_down = response.status_code >= 500 or code == "serverInternal"

@@ -19,8 +19,8 @@ from swarm.text.advice import swarmctl
 from swarm.v1.acme_pb2 import AcmeJob
 
 from orchestrator.features.https.client import lookups
-from orchestrator.features.https.client.problems import DomainProblem, reason
-from orchestrator.features.https.issuers import host_of, is_private
+from orchestrator.features.https.client.problems import DomainProblem, root_cause_text
+from orchestrator.features.https.issuers import is_private_host, issuer_host
 from orchestrator.features.https.orders import DEAD_ADDRESS, DNS_RECORD
 
 TIMEOUT = 5.0  # seconds
@@ -77,8 +77,8 @@ def _usable_addresses(job: AcmeJob, addresses: list[str]) -> list[str]:
     """The addresses that the authority can reach: Let's Encrypt reaches no private ones.
 
     Another authority may be in a private network, even if its name is public."""
-    is_public = host_of(job.spec.directory).endswith(".letsencrypt.org")
-    return [address for address in addresses if not (is_public and is_private(address))]
+    is_public = issuer_host(job.spec.directory).endswith(".letsencrypt.org")
+    return [address for address in addresses if not (is_public and is_private_host(address))]
 
 
 def _describe_record(address: str) -> str:
@@ -106,7 +106,8 @@ def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
                 unchecked = unchecked or address
             else:
                 closed = (
-                    closed or f"{_describe_record(address)}, where port 80 does not answer ({reason(error).lower()})"
+                    closed
+                    or f"{_describe_record(address)}, where port 80 does not answer ({root_cause_text(error).lower()})"
                 )
     if closed and reached:
         raise DomainProblem(
@@ -130,7 +131,7 @@ def _check_address(job: AcmeJob, domain: str, address: str) -> None:
     try:
         response = _follow_redirects(job, url, address, response)
     except (OSError, ValueError) as error:
-        why = reason(error).replace(token, "TOKEN")  # or each check would store a new text
+        why = root_cause_text(error).replace(token, "TOKEN")  # or each check would store a new text
         raise DomainProblem(DNS_RECORD, f"{_describe_record(address)}, whose redirect fails ({why})", advice) from error
     if response.status == _INVALID_ORIGIN_CERTIFICATE:
         problem = "Cloudflare sends the challenge with TLS, and refuses the proxy's current certificate (error 526)"

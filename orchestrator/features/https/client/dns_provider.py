@@ -277,6 +277,6 @@ def _wait_for_propagation(job: AcmeJob, name: str, value: str) -> None:
     deadline = time.monotonic() + PROPAGATION_TIMEOUT
     while time.monotonic() < deadline:
         with contextlib.suppress(DNSException):
-            if all(f'"{value}"' in answer for answer in lookups.fresh_answers(job, name, "TXT")):
+            if all(f'"{value}"' in answer for answer in lookups.uncached_answers(job, name, "TXT")):
                 return
         time.sleep(2)

@@ -27,7 +27,7 @@ def run_acme_job(job: AcmeJob) -> dict[str, AcmeResult]:
     with ThreadPoolExecutor(THREADS) as pool:
         results = dict(zip(job.chains, pool.map(partial(_check_domain, job), job.chains), strict=True))
     passed = [domain for domain, result in results.items() if not result.HasField("problem")]
-    for domain, at in authority.suggested_renewals(job, passed).items():
+    for domain, at in authority.suggested_renewal_times(job, passed).items():
         results[domain].renew = at
     return results
 
@@ -77,9 +77,9 @@ def _order_certificate(job: AcmeJob, domain: str) -> Issued:
 
     HTTP-01 is tried whatever our own check has found, because the authority may see the domain differently."""
     try:
-        return authority.order(job, domain, by_dns=domain.startswith(WILDCARD))
+        return authority.order_certificate(job, domain, by_dns=domain.startswith(WILDCARD))
     except authority.HttpChallengeFailed as problem:
-        return _fall_back_to_dns(job, problem, partial(authority.order, job, domain, by_dns=True))
+        return _fall_back_to_dns(job, problem, partial(authority.order_certificate, job, domain, by_dns=True))
 
 
 def _fall_back_to_dns[T](job: AcmeJob, first: DomainProblem, attempt: Callable[[], T]) -> T:

@@ -36,10 +36,10 @@ def ask_resolver(job: AcmeJob, name: str, type_: str) -> list[str]:
 def ask_name_servers(job: AcmeJob, name: str, type_: str) -> list[str]:
     """Returns the records of exactly this name from the first of its zone's name servers that responds, or else from
     the resolver."""
-    return next(fresh_answers(job, name, type_))
+    return next(uncached_answers(job, name, type_))
 
 
-def fresh_answers(job: AcmeJob, name: str, type_: str) -> Iterator[list[str]]:
+def uncached_answers(job: AcmeJob, name: str, type_: str) -> Iterator[list[str]]:
     """Yields the name's records from each of its zone's name servers that responds, without following CNAMEs.
 
     If no name server responds, yields the resolver's answer."""

@@ -17,7 +17,7 @@ class DomainProblem(Exception):
         self.result = AcmeResult(problem=SiteProblem(kind=kind, problem=text, advice=advice), retry_after=retry_after)
 
 
-def reason(error: BaseException) -> str:
+def root_cause_text(error: BaseException) -> str:
     """Returns the text of an error's root cause. The HTTP libraries wrap that cause several times."""
     while (cause := error.__cause__ or error.__context__) is not None:
         error = cause

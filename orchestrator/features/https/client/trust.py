@@ -26,7 +26,7 @@ class TrustingAdapter(HTTPAdapter):
         return host, tls
 
 
-def use_in_new_sessions() -> None:
+def install_default_adapter() -> None:
     """Makes `TrustingAdapter` the default for all new sessions of `requests` in this process.
 
     Lexicon's DNS providers make their own sessions, and take no settings for TLS."""

@@ -9,7 +9,7 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.v1.proxy_pb2 import Election
 
 from agent.proxy.floating.configuration import HEALTH, MAIN, SHELL, Interfaces, files_of
-from orchestrator.features.https.records import is_healthy
+from orchestrator.features.https.records import is_proxy_healthy
 from tests.support.https.proxy_node import Node, service, snapshot
 
 HOST = Interfaces(
@@ -61,8 +61,8 @@ def test_the_health_script_follows_the_proxy(proxy_protocol: bool, node: Node, t
 @pytest.mark.slow
 def test_the_leaders_check_follows_the_proxy(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orchestrator.features.https.records.TIMEOUT", 60)  # the machine may pause
-    assert not node.call(is_healthy("127.0.0.1", node.host.ports[0]))
+    assert not node.call(is_proxy_healthy("127.0.0.1", node.host.ports[0]))
     node.apply(snapshot([service("a", "shop.test")]))
-    assert node.call(is_healthy("127.0.0.1", node.host.ports[0]))
+    assert node.call(is_proxy_healthy("127.0.0.1", node.host.ports[0]))
     node.call(node.proxy.fail_health_checks())
-    assert not node.call(is_healthy("127.0.0.1", node.host.ports[0]))
+    assert not node.call(is_proxy_healthy("127.0.0.1", node.host.ports[0]))

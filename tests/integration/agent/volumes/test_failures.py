@@ -94,7 +94,7 @@ def test_a_version_advances_durably_on_a_full_disk(small: Path, monkeypatch: pyt
     history, synced = VersionHistory(small), []
     history.ensure_version("data")
     fill(small)
-    monkeypatch.setattr(os, "fsync", lambda file: synced.append(Path(files.path_of(file)).read_bytes()))
+    monkeypatch.setattr(os, "fsync", lambda file: synced.append(Path(files.descriptor_path(file)).read_bytes()))
     label = history.version_for_copy("data", in_use=True)
     assert history.read("data").version.branches[-1].position > label.version.branches[-1].position
     assert synced == [history.read("data").SerializeToString()]
@@ -106,14 +106,14 @@ def test_a_version_advances_durably_on_a_full_disk(small: Path, monkeypatch: pyt
 @pytest.mark.root
 def test_half_a_write_is_an_error(small: Path) -> None:
     with files.opened(str(small / "table"), os.O_RDWR | os.O_CREAT) as file, pytest.raises(OSError, match="No space"):
-        files.write(file, [(0, bytes(2 * MB))], lambda _: None)
+        files.write_parts(file, [(0, bytes(2 * MB))], lambda _: None)
 
 
 @pytest.mark.root
 @pytest.mark.parametrize("small", ["ramfs"], indirect=True)
 def test_a_simple_file_system_claims_no_holes_traces_or_reflinks(small: Path) -> None:
     with files.opened(str(fill(small)), os.O_RDWR) as file, pytest.raises(OSError, match="not supported"):
-        files.shape(file, MB, [(0, 4096)])
-    assert changes.follow(small) is None
-    assert changes.why_not_followed(small) == "the file system is neither ext4 nor XFS"
+        files.resize_and_punch_holes(file, MB, [(0, 4096)])
+    assert changes.track_changed_blocks(small) is None
+    assert changes.why_writes_are_not_traced(small) == "the file system is neither ext4 nor XFS"
     assert not has_reflinks(small, small / "gone")

@@ -17,8 +17,8 @@ from swarm.v1.control_pb2 import BackupRepository
 from orchestrator.backups.read_back import BackupReader
 from orchestrator.backups.scheduled import ScheduledBackups
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.core.volumes.backups.read_back import PARTS, interval_of, progress_of
-from orchestrator.features.findings.storage.read_back import read_back_findings
+from orchestrator.core.volumes.backups.read_back import PARTS, verification_interval, verification_progress_of
+from orchestrator.features.findings.storage.read_back import unreadable_backup_findings
 from tests.support.clock import ManualClock
 from tests.support.managers.dispatcher_worlds import World
 from tests.support.repositories import flip_a_bit, packs_by_size, part_of
@@ -73,11 +73,11 @@ async def test_the_advice_leads_to_a_backup_that_restores_and_older_ones_stay(tm
         await back_up(earlier)
         cluster = await back_up(later)
         flip_a_bit(pack := packs_by_size(old / "swarm")[-1])
-        progress_of(cluster).MergeFrom(types.ReadBack(part=part_of(pack, PARTS), attempted_at=LONG_AGO))
+        verification_progress_of(cluster).MergeFrom(types.ReadBack(part=part_of(pack, PARTS), attempted_at=LONG_AGO))
         await world.commit(Update(cluster))
         running.append(asyncio.create_task(BackupReader(*shared, clock, period=0.01).run()))
-        await until(world, lambda cluster: progress_of(cluster).damage)
-        (found,) = read_back_findings(world.store.snapshot(), clock.wall())
+        await until(world, lambda cluster: verification_progress_of(cluster).damage)
+        (found,) = unreadable_backup_findings(world.store.snapshot(), clock.wall())
         assert found.kind == "backups-damaged" and "swarm update --backup-to TARGET" in found.advice
 
         await back_up(later)  # the retention would now remove the only backup that restores
@@ -85,9 +85,9 @@ async def test_the_advice_leads_to_a_backup_that_restores_and_older_ones_stay(tm
             await restored(old, -1, tmp_path / "spoiled")
 
         plan.target = str(new)
-        clock.advance(interval_of(await back_up(later)))  # the first part is due within one interval
-        await until(world, lambda cluster: progress_of(cluster).HasField("intact_at"))
-        assert not list(read_back_findings(world.store.snapshot(), clock.wall()))
+        clock.advance(verification_interval(await back_up(later)))  # the first part is due within one interval
+        await until(world, lambda cluster: verification_progress_of(cluster).HasField("intact_at"))
+        assert not list(unreadable_backup_findings(world.store.snapshot(), clock.wall()))
     finally:
         for task in running:
             task.cancel()

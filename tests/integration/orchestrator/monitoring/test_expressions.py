@@ -19,7 +19,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.core.controllers.scaling import Load, recommend_replicas
-from orchestrator.core.queries.expressions import scope_of
+from orchestrator.core.queries.expressions import promql_scope_of
 from orchestrator.features.findings.workloads.alerts import GRACE_PERIOD, alert_findings
 from orchestrator.prometheus.expression_watch import ExpressionWatch
 from tests.support.clock import ManualClock
@@ -206,4 +206,6 @@ async def test_a_service_does_not_shrink_while_an_exporter_is_not_scraped(agent:
     ],
 )
 def test_a_service_reads_only_a_stack_of_its_own_team(name: str, stack: str, scope: Scope) -> None:
-    assert scope_of(state(), types.Service(spec=types.ServiceSpec(name=name, labels={STACK_LABEL: stack}))) == scope
+    assert (
+        promql_scope_of(state(), types.Service(spec=types.ServiceSpec(name=name, labels={STACK_LABEL: stack}))) == scope
+    )

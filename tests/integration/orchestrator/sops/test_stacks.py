@@ -11,7 +11,7 @@ import pytest
 
 from orchestrator.cli import main
 from orchestrator.core.store import kinds
-from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.store.hidden import without_hidden_fields
 from tests.support.managers.api import ServedApi
 from tests.support.members import served_to_members
 from tests.support.sops import encrypt, new_age_key
@@ -75,7 +75,7 @@ class Swarm:
 
     def check_nothing_shows(self) -> None:
         snapshot = self.served.api.snapshot
-        stored = [without_hidden(each) for kind in kinds.KINDS.values() for each in snapshot.table(kind)]
+        stored = [without_hidden_fields(each) for kind in kinds.KINDS.values() for each in snapshot.table(kind)]
         visible = b"".join(each.SerializeToString() for each in stored)
         assert b"sesame" not in visible
         assert b"AGE-SECRET" not in visible

@@ -66,8 +66,8 @@ class Mirror:
     """A copy of a file in memory."""
 
     def __init__(self, path: Path) -> None:
-        self.data, self._path, self._blocks = bytearray(), path, changes.follow(path.parent)
-        assert self._blocks is not None, changes.why_not_followed(path.parent)
+        self.data, self._path, self._blocks = bytearray(), path, changes.track_changed_blocks(path.parent)
+        assert self._blocks is not None, changes.why_writes_are_not_traced(path.parent)
 
     def update(self) -> int:
         """Returns how many bytes it has read."""
@@ -75,7 +75,7 @@ class Mirror:
             found = self._blocks.take_changes(file, os.fstat(file).st_size)
             assert found is not None, "the trace has failed"
             self.data = self.data[: found.size].ljust(found.size, b"\0")
-            for offset, data in (*files.read(file, found.changed), *((a, bytes(b - a)) for a, b in found.holes)):
+            for offset, data in (*files.read_ranges(file, found.changed), *((a, bytes(b - a)) for a, b in found.holes)):
                 self.data[offset : offset + len(data)] = data
         return sum(end - start for start, end in found.changed)
 

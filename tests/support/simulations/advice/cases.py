@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.store import Update, copy_of
-from orchestrator.features.findings.routes.sites import site_findings
+from orchestrator.features.findings.routes.sites import route_certificate_findings
 from tests.support.simulations.advice.command_line import CommandLine
 from tests.support.simulations.control_plane.world import World
 
@@ -101,7 +101,7 @@ def found(terminal: CommandLine, finding: str) -> list[Finding]:
     if finding == "swarm:*":
         return [each for each in terminal.findings() if each.kind == "admin-expiring"]
     if finding == "sites:*":
-        return list(site_findings(terminal.world.snapshot, terminal.world.now))
+        return list(route_certificate_findings(terminal.world.snapshot, terminal.world.now))
     return [each for each in terminal.findings() if f"{each.type}:{each.kind}" == finding]
 
 

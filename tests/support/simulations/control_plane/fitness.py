@@ -7,8 +7,8 @@ from swarm.rules.task_causes import is_out_of_service
 from swarm.v1.types_pb2 import HostFault
 
 from agent.node.fitness.tunnels import TunnelProbe
-from orchestrator.core.dispatcher.leader.fitness import Fitness
-from orchestrator.core.dispatcher.leader.nodes import FitnessVerdict, NodeIntents, Ready
+from orchestrator.core.dispatcher.leader.fitness import UnfitNodeDetector
+from orchestrator.core.dispatcher.leader.nodes import FitnessVerdict, PendingNodeChanges, Ready
 from orchestrator.core.dispatcher.liveness import TICK
 from orchestrator.core.store import copy_of
 from tests.support.simulations.control_plane.world import World
@@ -18,7 +18,7 @@ HUNG = HostFault(kind=HostFault.KIND_DISK_HANGS, detail="/var/lib/swarm")
 
 class Hosts:
     def __init__(self, world: World) -> None:
-        self.world, self.fitness, self._intents = world, Fitness(), NodeIntents()
+        self.world, self.fitness, self._intents = world, UnfitNodeDetector(), PendingNodeChanges()
         self.blocked: set[str] = set()  # their tunnels
         self.hung: set[str] = set()  # their disks
         self.longest_stall = self.loss = 0.0

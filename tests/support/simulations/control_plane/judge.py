@@ -130,7 +130,7 @@ class Judge:
         push = Push(Deployment.State.Name(found.state), found.error, bool(found.rehearsal_id), bool(found.release))
         self.report.trials += rules.rehearsed(replace(push, **known))
 
-    def _request(self, decide: Callable[..., deploying.Submitted], number: int) -> None:
+    def _request(self, decide: Callable[..., deploying.SubmittedRelease], number: int) -> None:
         world = self.world
         world._write(
             decide(world.snapshot, "shop", number, world.now, ids=world.new_id, options=ReleaseOptions()).commits

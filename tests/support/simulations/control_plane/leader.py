@@ -16,13 +16,13 @@ from orchestrator.backups.release_snapshots import ReleaseSnapshots
 from orchestrator.core.store import Change
 from orchestrator.core.store.changes import to_action
 from orchestrator.core.store.transactions import MAX_ENTRY_BYTES
-from orchestrator.features.delivery.clones.keeping import CloneKeeper, Nodes
-from orchestrator.features.delivery.releases.carrying import ReleaseRunner
-from orchestrator.features.delivery.requests.approval import conclude
-from orchestrator.features.delivery.requests.keeping import keep_requests
+from orchestrator.features.delivery.clones.keeping import CloneAgentCalls, CloneKeeper
+from orchestrator.features.delivery.releases.runner import ReleaseRunner
+from orchestrator.features.delivery.requests.approval import conclude_rehearsal
+from orchestrator.features.delivery.requests.keeping import keep_request_stages_current
 from orchestrator.features.delivery.sources.budget import Workspaces
 from orchestrator.features.delivery.sources.follower import SourceFollower
-from orchestrator.features.delivery.sources.workers import Workers
+from orchestrator.features.delivery.sources.workers import SourceProcesses
 from orchestrator.manager.alert_judge import AlertJudge
 from orchestrator.manager.judge import Judge
 from tests.support.simulations.control_plane.meters import MeteredAutoscaler, Meters
@@ -72,9 +72,9 @@ class Leader:
 
     def __init__(self, world: Any) -> None:
         self.world, self.loop, self.tasks = world, WorldLoop(world, self._turn), []
-        self.nodes: Nodes | None = None  # with them, the next leader also keeps copies
+        self.nodes: CloneAgentCalls | None = None  # with them, the next leader also keeps copies
         self.meters: Meters | None = None  # with them, it also autoscales
-        self.workers: Workers | None = None  # with them, it also follows sources
+        self.workers: SourceProcesses | None = None  # with them, it also follows sources
         self.agent_channel: AgentChannel | None = None  # with it, it also judges updates
         self.find_prometheus: Any = None  # with it, it also judges by release conditions
         self.is_replaced = True
@@ -108,9 +108,9 @@ class Leader:
         if self.is_replaced:
             self.stop()
             runner = ReleaseRunner(world.store, self, asyncio.Lock(), world.clock, world.new_id, random.Random(1))
-            loops = [runner.run(StrictSupervisor()), runner.reap(), keep_requests(runner)]
+            loops = [runner.run(StrictSupervisor()), runner.reap(), keep_request_stages_current(runner)]
             if self.nodes is not None:
-                loops.append(CloneKeeper(runner, self.nodes, conclude).run(StrictSupervisor()))
+                loops.append(CloneKeeper(runner, self.nodes, conclude_rehearsal).run(StrictSupervisor()))
                 loops.append(ReleaseSnapshots(runner, self.nodes).run(StrictSupervisor()))
             if self.meters is not None:
                 loops.append(MeteredAutoscaler(world, self, self.meters).run())

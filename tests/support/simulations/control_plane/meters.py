@@ -11,7 +11,7 @@ from swarm.v1.inside_pb2 import TaskUsage
 from swarm.v1.traffic_pb2 import Traffic
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.controllers.scaling import INTERVAL, REQUEST_WINDOW, measured_tasks
+from orchestrator.core.controllers.scaling import INTERVAL, REQUEST_WINDOW, tasks_to_measure
 from orchestrator.core.store import Snapshot, Transactions
 from orchestrator.manager.autoscaler import Autoscaler
 
@@ -35,7 +35,7 @@ class MeteredAutoscaler(Autoscaler):
     async def _cpu(self, snapshot: Snapshot, services: Sequence[Service]) -> dict[str, TaskUsage]:
         found, now, meters = {}, self.clock.wall(), self.meters
         for service in services:
-            tasks = measured_tasks(snapshot, service)
+            tasks = tasks_to_measure(snapshot, service)
             for task in tasks[math.ceil(meters.silent * len(tasks)) :]:
                 cpus = meters.load * service.spec.autoscale.nano_cpus / 1e9 / len(tasks)
                 is_young = now - task.status.recorded_at.seconds < 20
@@ -48,7 +48,7 @@ class MeteredAutoscaler(Autoscaler):
         self._loads.append(self.meters.load)
         found = Traffic(seconds=REQUEST_WINDOW, missing=["a proxy"] if self.meters.silent else [])
         for service in services:
-            tasks = measured_tasks(snapshot, service)
+            tasks = tasks_to_measure(snapshot, service)
             requests = sum(self._loads) * INTERVAL * service.spec.autoscale.requests * (1 - self.meters.silent)
             for task in tasks:
                 found.services[service.id].tasks[task.id].classes[2] = int(requests / len(tasks))

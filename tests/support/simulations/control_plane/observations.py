@@ -5,7 +5,7 @@ from collections import Counter
 from swarm.v1.overview_pb2 import Maintenance
 from swarm.v1.types_pb2 import UpdateStatus
 
-from orchestrator.features.forecast.maintenance import maintenance_of
+from orchestrator.features.forecast.maintenance import maintenance_status_of
 from tests.support.simulations.control_plane.forecasts import managers
 from tests.support.simulations.control_plane.world import World
 
@@ -30,4 +30,4 @@ def fewest(world: World, service_id: str, seconds: float) -> int:
 
 
 def state(world: World, node_id: str) -> Maintenance:
-    return maintenance_of(world.snapshot, world.snapshot.nodes[node_id], managers(), world.now)
+    return maintenance_status_of(world.snapshot, world.snapshot.nodes[node_id], managers(), world.now)

@@ -11,8 +11,8 @@ from swarm.v1.types_pb2 import Service, Task, TaskStatus
 
 from agent.tasks.events import Report
 from agent.tasks.pods import sidecar_problem
-from orchestrator.core.queries.pods import main_of, sidecars_of
-from orchestrator.core.services.update_defaults import must_stop_first
+from orchestrator.core.queries.pods import main_service_of, sidecars_of
+from orchestrator.core.services.update_defaults import sidecar_forces_stop_first
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import is_serving, is_wanted
 from orchestrator.stacks.model import Stack
@@ -65,7 +65,7 @@ class PodRules(Rules):
         super()._task_moved(author, old, new)
 
     def _keeps_serving(self, world: World, service: Service, before: Snapshot, after: Snapshot) -> None:
-        if main_of(after, service.id) is None:
+        if main_service_of(after, service.id) is None:
             super()._keeps_serving(world, service, before, after)
             return
         for task in filter(is_serving, before.tasks.of_service(service.id)):
@@ -74,7 +74,7 @@ class PodRules(Rules):
                 assert is_wanted(after.tasks[task.id]), "a pod that serves has lost a sidecar that works"
 
     def _was_replaced_in_order(self, world: World, service: Service, old: Task, new: Task) -> None:
-        if not any(map(must_stop_first, sidecars_of(world.snapshot, service.id))):
+        if not any(map(sidecar_forces_stop_first, sidecars_of(world.snapshot, service.id))):
             super()._was_replaced_in_order(world, service, old, new)
 
     def started(self, world: World, task: Task) -> None:

@@ -12,10 +12,10 @@ from swarm.v1.types_pb2 import Service, ServiceSpec, Task
 from orchestrator.api.services.requests import change_service
 from orchestrator.core.controllers.judging import (
     INTERVAL,
-    Windows,
-    is_judged,
+    TimeWindows,
+    due_error_rate_check,
+    may_check_error_rate,
     nodes_of_other_services,
-    trial_of,
     verdict_changes,
 )
 from tests.support.responses import Responses
@@ -60,9 +60,13 @@ class ReleaseWorld(World):
             responses = self._responses.setdefault(service.id, Responses())
             for task in self._chosen(service):
                 responses.add(self.now, task.id, task.revision_id, failed=self.is_broken(task))
-            trial = trial_of(self.snapshot, service, self.now) if self.has_judge and is_judged(service) else None
+            trial = (
+                due_error_rate_check(self.snapshot, service, self.now)
+                if self.has_judge and may_check_error_rate(service)
+                else None
+            )
             if trial is not None and (trial.finished or self.now % INTERVAL < STEP):
-                traffic = Windows(*(responses.last(seconds, self.now) for seconds in astuple(trial.windows)))
+                traffic = TimeWindows(*(responses.last(seconds, self.now) for seconds in astuple(trial.windows)))
                 asked = nodes_of_other_services(self.snapshot, trial, self.now)
                 trial = replace(
                     trial, is_disturbed=trial.is_disturbed or not all(self.agents[node.id].reachable for node in asked)

@@ -14,12 +14,12 @@ from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import ReleasePolicy, StackRequest
 
 from orchestrator.core.store import Create, kinds
-from orchestrator.core.teams.sources import admit_release, user_of
+from orchestrator.core.teams.sources import admit_release, user_name_of_source
 from orchestrator.features.delivery.clones.settings import prepare_stack
 from orchestrator.features.delivery.releases.contents import service_named
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
-from orchestrator.features.delivery.sources.repository import Polled
+from orchestrator.features.delivery.sources.repository import PollResult
 from orchestrator.features.delivery.sources.workers import OnLog
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from orchestrator.stacks.model import Stack
@@ -52,11 +52,11 @@ class Repository:
         self.commits[commit := _hash(len(self.commits))] = deepcopy(stack)
         return commit
 
-    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
+    async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> PollResult:
         if not self.commits:
-            return Polled(error="the repository is empty")
+            return PollResult(error="the repository is empty")
         head = next(reversed(self.commits))
-        return Polled(head, "" if head == known_commit else _hash(self.commits[head]))
+        return PollResult(head, "" if head == known_commit else _hash(self.commits[head]))
 
     async def deploy(
         self, source: Source, deployment_id: str, workspace: SourceWorkspace, on_log: OnLog
@@ -77,12 +77,14 @@ class Repository:
         """As `DeployStack` does."""
         world, snapshot = self.world, self.world.snapshot
         request = DeployStackRequest(name=stack.name, policy=stack.policy or ReleasePolicy())
-        admit_release(snapshot, Peer(user_of(source), Role.USER, "c", session=deployment_id), request)
+        admit_release(snapshot, Peer(user_name_of_source(source), Role.USER, "c", session=deployment_id), request)
         stack, _ = prepare_stack(snapshot, request, stack)
         for spec in stack.services:
             if stored := service_named(snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))
-        options = ReleaseOptions(commit=request.commit, pruning=request.pruning, actor=Actor(user=user_of(source)))
+        options = ReleaseOptions(
+            commit=request.commit, pruning=request.pruning, actor=Actor(user=user_name_of_source(source))
+        )
         made = deploying.deploy(
             snapshot, stack, options, world.now, request=request, ids=world.new_id, trigger=StackRequest.TRIGGER_PUSH
         )

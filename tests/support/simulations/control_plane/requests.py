@@ -27,7 +27,7 @@ def files(version: str, policy: ReleasePolicy | None = POLICY, volume: str = "sh
 
 
 class RequestWorld(CloneWorld):
-    def ask(self, decide: Callable[..., deploying.Submitted], number: int = 0, **options: bool) -> Release:
+    def ask(self, decide: Callable[..., deploying.SubmittedRelease], number: int = 0, **options: bool) -> Release:
         caller = ReleaseOptions(actor=Actor(user=self.user))
         made = decide(self.snapshot, "shop", number, self.now, ids=self.new_id, options=caller, **options)
         for changes in made.commits:

@@ -30,16 +30,16 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.disruption import find_lasting_block
 from orchestrator.core.controllers.overlaps import MAX_STOPPING
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.restarts import restart_at
-from orchestrator.core.scheduler.verdicts import verdicts
+from orchestrator.core.scheduler.verdicts import placement_verdicts
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.services.update_defaults import (
     active_update_config,
-    effective_update,
+    effective_parallelism,
+    effective_update_config,
     monitor_period,
-    parallelism,
 )
 from orchestrator.core.store import Snapshot, StoreObject, kinds
 from orchestrator.core.store.states import (
@@ -52,7 +52,7 @@ from orchestrator.core.store.states import (
 )
 from orchestrator.core.store.tables import bare_address
 from orchestrator.core.store.task_table import SlotKey, slot_key
-from orchestrator.core.volumes.homes import volumes_with_primary
+from orchestrator.core.volumes.primary_nodes import volumes_with_primary
 from orchestrator.core.volumes.slots import find_slot_node
 from tests.support.simulations.control_plane.deliveries import objects_of_task, volumes_on
 
@@ -189,7 +189,7 @@ class Rules:
         for old in stopped:
             self._was_replaced_in_order(world, service, old, slots[slot_key(old)][-1])
         served = any(is_serving(task) and _is_usable(after, task.node_id) for tasks in slots.values() for task in tasks)
-        if not stopped or served or parallelism(active_update_config(service), len(slots)) >= len(slots):
+        if not stopped or served or effective_parallelism(active_update_config(service), len(slots)) >= len(slots):
             return
         for key, tasks in slots.items():
             crashes = [task for task in after.tasks.in_slot(service.id, key) if task.status.state == TASK_STATE_FAILED]
@@ -268,7 +268,7 @@ class Rules:
         ]
         is_shutdown = any(world.snapshot.nodes[other.node_id].description.shutting_down for other in others)
         is_moved = service.spec.rebalance == REBALANCE_AUTO or is_shutdown or task.id in world.moved
-        starts_first = effective_update(world.snapshot, service).order == UPDATE_ORDER_START_FIRST
+        starts_first = effective_update_config(world.snapshot, service).order == UPDATE_ORDER_START_FIRST
         named = service.spec.update.order  # the product may choose the default, but never overrule stop-first
         may_overlap = named != UPDATE_ORDER_STOP_FIRST and (starts_first or (is_moved and not named))
         is_bounded = len(others) <= MAX_STOPPING + 1 and sum(map(is_wanted, others)) <= 1
@@ -314,7 +314,9 @@ class Rules:
                 self._job_is_done(world, service)
                 continue
             replicated = mode_name(service.spec) == "replicated"
-            wanted_slots = current_replicas(main_of(snapshot, service.id) or service) if replicated else len(usable)
+            wanted_slots = (
+                current_replicas(main_service_of(snapshot, service.id) or service) if replicated else len(usable)
+            )
             assert len(current) == wanted_slots, f"{service.spec.name}: {list(current)}"
             for slot, tasks in current.items():
                 serving = [task for task in tasks if task.status.state == TASK_STATE_RUNNING]
@@ -324,7 +326,7 @@ class Rules:
                 if paused:
                     continue
                 if is_unplaceable(tasks[-1]):
-                    found = verdicts(snapshot, service, snapshot.revisions[service.revision_id], world.now)
+                    found = placement_verdicts(snapshot, service, snapshot.revisions[service.revision_id], world.now)
                     primary = find_slot_node(snapshot, tasks[-1], service.spec.task)
                     if primary is not None and primary.volume:  # only this node will do
                         found = [each for each in found if each.node.id == primary.node_id]

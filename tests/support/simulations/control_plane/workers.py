@@ -5,7 +5,7 @@ from collections.abc import Callable
 from swarm.basics.clock import duration
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.progress import RolloutProgress, measure
+from orchestrator.core.controllers.progress import RolloutProgress, measure_rollout
 from orchestrator.core.store.states import is_wanted
 from tests.support.simulations.control_plane.specs import image
 from tests.support.simulations.control_plane.world import Agent, World, service_spec
@@ -59,7 +59,7 @@ class Workers(World):
 
     def progress(self) -> RolloutProgress:
         service = self.snapshot.services[self.id]
-        return measure(self.snapshot, service, service.update_status, self.now)
+        return measure_rollout(self.snapshot, service, service.update_status, self.now)
 
 
 def stop_first(spec: types.ServiceSpec) -> None:

@@ -62,7 +62,7 @@ from orchestrator.core.controllers.backlog import Backlog
 from orchestrator.core.objects import plain
 from orchestrator.core.scheduler.node_cache import SMALL, NodeCache
 from orchestrator.core.services import changes as services
-from orchestrator.core.services.edits import with_edits
+from orchestrator.core.services.edits import with_edits_recorded
 from orchestrator.core.services.references import with_object_ids
 from orchestrator.core.services.requested_rollbacks import roll_back_service
 from orchestrator.core.store import (
@@ -78,7 +78,7 @@ from orchestrator.core.store import (
     kinds,
 )
 from orchestrator.core.store.changes import to_action
-from orchestrator.core.volumes.removed_nodes import remember_data
+from orchestrator.core.volumes.removed_nodes import record_data_of_removed_node
 from orchestrator.manager.bootstrap import with_defaults
 from tests.support.clock import ManualClock
 from tests.support.simulations.control_plane.deliveries import Deliveries, NoLoop
@@ -317,7 +317,11 @@ class World:
             return False
         del self.agents[node_id]
         self.commit(
-            "api", [Remove(kinds.NODE, node_id), *remember_data(self.snapshot, self.snapshot.nodes[node_id], self.now)]
+            "api",
+            [
+                Remove(kinds.NODE, node_id),
+                *record_data_of_removed_node(self.snapshot, self.snapshot.nodes[node_id], self.now),
+            ],
         )
         return True
 
@@ -468,12 +472,12 @@ class World:
         spec = copy_of(service).spec
         change(spec)
         update = services.update_service(self.snapshot, service, spec, service.meta.version, ids=self.new_id)
-        self._api(with_edits(self.snapshot, update.changes))
+        self._api(with_edits_recorded(self.snapshot, update.changes))
 
     def roll_back(self, service_id: str) -> None:
         service = self.snapshot.services[service_id]
         rollback = roll_back_service(self.snapshot, service, service.meta.version, self.now, ids=self.new_id)
-        self._api(with_edits(self.snapshot, rollback.changes))
+        self._api(with_edits_recorded(self.snapshot, rollback.changes))
 
     def set_stopped(self, service_id: str, stopped: bool) -> None:
         self._api(set_stopped(self.snapshot.services[service_id], stopped))

@@ -8,7 +8,7 @@ from swarm.v1.stacks_pb2 import StackRequest
 
 from orchestrator.api.stacks import image_updates
 from orchestrator.cli.commands.stack import deploy
-from orchestrator.core.controllers.disruption import Disruptions
+from orchestrator.core.controllers.disruption import DisruptionBudget
 from orchestrator.core.objects import in_use
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.features.delivery.releases import crashes
@@ -55,7 +55,7 @@ _NEVER, _NOTHING = _returning(False), _returning([])
 _ENDLESS = {StackRequest.CAUSE_NO_VERDICT: states.RULES[StackRequest.CAUSE_NO_VERDICT]._replace(attempts=1000)}
 
 DEFECTS = {
-    "dead-host-blocks-rollback": Defect(rules.GOES_OUT, 52, [(Disruptions, "_has_other_serving_slot", _NEVER)]),
+    "dead-host-blocks-rollback": Defect(rules.GOES_OUT, 52, [(DisruptionBudget, "_has_other_serving_slot", _NEVER)]),
     "any-failure-disarms-rollback": Defect(
         rules.GOES_OUT, 10, [(rollbacks, "_follows_own_failed_deployment", _follows_any_failure)]
     ),

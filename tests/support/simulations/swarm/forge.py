@@ -16,7 +16,7 @@ from pathlib import Path
 from swarm.specs.storage.backup_sets import sets_in
 from swarm.v1.stacks_pb2 import StackRestore
 
-from orchestrator.core.queries.restores import is_running
+from orchestrator.core.queries.restores import is_restore_running
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import kinds
 from orchestrator.core.volumes.backups.schedule import RETRY
@@ -218,7 +218,7 @@ def restore_with_faults(seed):
         leaving = forge.swarmctl(*restore, may_fail=True, patience=forge.rng.uniform(5, 40))
         await asyncio.gather(leaving, soon(forge, forge.rng.choice(forge.faults.kinds())))
         await asyncio.sleep(60)
-        await forge.until(lambda: not is_running(forge.restore), "it neither fails nor ends")
+        await forge.until(lambda: not is_restore_running(forge.restore), "it neither fails nor ends")
         is_lost = not all(forge.host_of(name).is_on for name in (FILES, ROWS))
         if await forge.findings("restore-unfinished"):
             await forge.follow_advice("restore-unfinished", "--yes")

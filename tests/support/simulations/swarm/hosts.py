@@ -145,7 +145,7 @@ class Host:
 
     def start_guard(self):
         """It outlives `swarmd`, and exits when no container needs a lease."""
-        watching = self.world.watched("the lease guard", guard.guard(self.options.run))
+        watching = self.world.watched("the lease guard", guard.kill_expired_containers(self.options.run))
         self.guard = self.world.loop.start_anew(f"{self.name}/guard", watching)
 
     def kill(self, program):

@@ -11,7 +11,7 @@ from swarm.identity.peers import TlsMaterial
 
 from orchestrator.client.target import Target
 from orchestrator.features.delivery.sources import workers
-from orchestrator.features.delivery.sources.repository import Polled
+from orchestrator.features.delivery.sources.repository import PollResult
 from tests.support.simulations.swarm.commands import Command
 
 URL = "https://git.test/shop"
@@ -40,9 +40,9 @@ class Workers:
         await asyncio.sleep(FETCH_TIME)
         repository = self._world.repository
         if repository.head == known_commit or workspace is None:
-            return Polled(repository.head)
+            return PollResult(repository.head)
         os.pwrite(workspace.image, repository.head.encode(), 0)
-        return Polled(repository.head, _hash(repository.projects[repository.head].name))
+        return PollResult(repository.head, _hash(repository.projects[repository.head].name))
 
     async def deploy(self, source, deployment_id, workspace, on_log):
         world, commit = self._world, os.pread(workspace.image, 100, 0).decode()

@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.tasks.inheritance import inherited_volumes_by_target
 from orchestrator.core.store import Update, copy_of
-from orchestrator.core.volumes.given_volumes import record_after_report
+from orchestrator.core.volumes.given_volumes import given_volumes_after_report
 from orchestrator.features.findings.storage.anonymous import anonymous_volume_findings
 from tests.support.simulations.control_plane.reports import STOPPED
 from tests.support.simulations.control_plane.world import World, service_spec
@@ -102,7 +102,7 @@ class AnonymousWorld(World):
         for name, files in sorted(self.disks[node_id].items()):
             node.description.used_volumes.add(name=name, size_bytes=sum(map(len, files)) if name in measured else 0)
         if node != old:
-            node.given.CopyFrom(record_after_report(self.snapshot, old, node))
+            node.given.CopyFrom(given_volumes_after_report(self.snapshot, old, node))
             self.commit("dispatcher", [Update(node)])
 
     def run(self, seconds: float) -> None:

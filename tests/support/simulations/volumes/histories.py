@@ -14,8 +14,8 @@ from orchestrator.api.volumes import moves, promotion
 from orchestrator.api.volumes.checks import check_dispensable
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import kinds
-from orchestrator.core.volumes.removal import check_idle
-from orchestrator.core.volumes.usage import services_using
+from orchestrator.core.volumes.removal import check_volume_unused
+from orchestrator.core.volumes.usage import service_names_by_volume
 from tests.support.simulations.volumes.hosts import Disk
 from tests.support.simulations.volumes.world import VolumeWorld
 
@@ -103,7 +103,7 @@ class Operator:
         world, name, node_id = self.world, self.rng.choice(self.world.names), self._target()
         if node_id and world.db is not None and not world.agents[node_id].running:
             with suppress(InUse):
-                check_idle(world.snapshot, world.snapshot.nodes[node_id], name)
+                check_volume_unused(world.snapshot, world.snapshot.nodes[node_id], name)
                 check_dispensable(world.snapshot, world.snapshot.nodes[node_id], name)
                 kept = world.hosts[node_id].disk.copies.get(name, (None, frozenset()))[1]
                 lost = (world.files(node_id, name) & world.needed(name)) - world.needed(name, but=node_id) - kept
@@ -121,7 +121,7 @@ class Operator:
         if world.db is not None:
             world.set_stopped(world.db.id, True)
             world.run(15)
-            assert services_using(world.snapshot).keys() >= set(world.names), "a prune would remove the volume"
+            assert service_names_by_volume(world.snapshot).keys() >= set(world.names), "a prune would remove the volume"
             self.remove_leftover()
             world.set_stopped(world.db.id, False)
 

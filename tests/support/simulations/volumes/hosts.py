@@ -13,10 +13,10 @@ from swarm.rules.reports import fit_description, is_cut
 from swarm.rules.volume_versions import ContentsSource
 from swarm.v1.types_pb2 import HeldVolume, NodeDescription, Successor, UsedVolume, Volume
 
-from agent.volumes.copies import About, copy_target_ids
+from agent.volumes.copies import VolumeMetadata, copy_target_ids
 from agent.volumes.history import VersionHistory
 from agent.volumes.leases import needs_lease
-from agent.volumes.replication.generations import is_replaced_by, metadata_after_activation, must_keep
+from agent.volumes.replication.generations import is_replaced_by, metadata_when_put_into_use, must_save_copy
 from agent.volumes.replication.reporting import sort_for_truncation
 
 Files = frozenset[int]
@@ -25,8 +25,8 @@ Files = frozenset[int]
 @dataclass
 class Disk:
     volumes: dict[str, Files] = field(default_factory=dict)
-    notes: dict[str, About] = field(default_factory=dict)
-    copies: dict[str, tuple[About, Files]] = field(default_factory=dict)
+    notes: dict[str, VolumeMetadata] = field(default_factory=dict)
+    copies: dict[str, tuple[VolumeMetadata, Files]] = field(default_factory=dict)
     used_at: dict[str, float] = field(default_factory=dict)
     directories: dict[str, Files] = field(default_factory=dict)  # by path
 
@@ -78,7 +78,7 @@ class Host:
     # ------------------------------------------------------------------------------------------------------ as a primary node
 
     def is_primary(self, volume: Volume) -> bool:
-        note = self.disk.notes.get(volume.spec.name, About())
+        note = self.disk.notes.get(volume.spec.name, VolumeMetadata())
         is_current = note.volume_id == volume.id and note.generation >= volume.home.generation
         return is_current and volume.spec.name in self.disk.volumes
 
@@ -90,13 +90,13 @@ class Host:
         if volume.home.filled and not (self.is_primary(volume) or was_put_back):
             raise FailedPrecondition("the volume is missing")
         source = ContentsSource.OWN if volume.home.filled else volume_versions.choose(volume, own, kept and kept[0])
-        taken = own if source is ContentsSource.OWN and own is not None and name in disk.volumes else About()
+        taken = own if source is ContentsSource.OWN and own is not None and name in disk.volumes else VolumeMetadata()
         if source is not ContentsSource.OWN:
             self.remove(name)
             disk.copies.pop(name, None)
         if source is ContentsSource.COPY:
             taken, disk.volumes[name], disk.used_at[name] = kept[0], kept[1], now
-        disk.notes[name] = metadata_after_activation(taken, volume, epoch, is_copy=source is ContentsSource.COPY)
+        disk.notes[name] = metadata_when_put_into_use(taken, volume, epoch, is_copy=source is ContentsSource.COPY)
         if name in disk.volumes and not disk.notes[name].version.branches:
             self.history.advance_before_writes(name)
 
@@ -109,22 +109,25 @@ class Host:
         self.expected.add(name)
         self.history.advance_before_writes(name)
 
-    def label(self, volume: Volume, *, in_use: bool) -> About:
+    def label(self, volume: Volume, *, in_use: bool) -> VolumeMetadata:
         label = self.history.version_for_copy(volume.spec.name, in_use=in_use)
         label.generation = volume.home.generation
         return label
 
     # ----------------------------------------------------------------------------------------------- as another node
 
-    def receive(self, volume: Volume, label: About, files: Files) -> Files:
+    def receive(self, volume: Volume, label: VolumeMetadata, files: Files) -> Files:
         """Returns the writes that were overwritten. Raises Conflict."""
         about, old = self.disk.copies.get(volume.spec.name, (None, frozenset()))
-        is_kept = about is not None and must_keep(about, label, volume)
+        is_kept = about is not None and must_save_copy(about, label, volume)
         self.disk.copies[volume.spec.name] = label, files
         return frozenset() if is_kept else old - files
 
     def hear_of_primary(self, volume: Volume, epoch: int) -> None:
-        note, current = self.disk.notes.get(volume.spec.name), metadata_after_activation(About(), volume, epoch)
+        note, current = (
+            self.disk.notes.get(volume.spec.name),
+            metadata_when_put_into_use(VolumeMetadata(), volume, epoch),
+        )
         if note is not None and is_replaced_by(note, current):
             since = volume.home.since
             note.successor.CopyFrom(Successor(node_name=volume.home.node_id, term=current.version.term, since=since))

@@ -11,7 +11,7 @@ from agent.volumes.replication.generations import check_usable_on
 from orchestrator.api.volumes.moves import move_volume
 from orchestrator.core.dispatcher.assignments.volumes import VolumeLocations
 from orchestrator.core.store.faults import STRICT
-from orchestrator.core.volumes.departures import departures
+from orchestrator.core.volumes.departures import drain_outcomes
 from orchestrator.core.volumes.writers import volume_names
 from tests.support.simulations.control_plane.world import service_spec
 from tests.support.simulations.volumes.world import VolumeWorld
@@ -60,7 +60,7 @@ class ManyVolumes(VolumeWorld):
         """Returns the data that is left behind, with the causes."""
         self.set_availability(node_id, AVAILABILITY_DRAIN)
         self.run(seconds)
-        found = departures(self.snapshot, self.snapshot.nodes[node_id])
+        found = drain_outcomes(self.snapshot, self.snapshot.nodes[node_id])
         return {each.name: StayCause.Name(each.cause).removeprefix("STAY_CAUSE_") for each in found if each.is_data}
 
     def move(self, name: str, node_id: str) -> list[str]:

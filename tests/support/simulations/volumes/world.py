@@ -32,10 +32,10 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
-from agent.volumes.copies import About, copy_target_ids
+from agent.volumes.copies import VolumeMetadata, copy_target_ids
 from agent.volumes.leases import needs_lease
 from agent.volumes.replication.generations import check_usable_on
-from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
+from orchestrator.core.dispatcher.leader.nodes import PendingNodeChanges, Ready
 from orchestrator.core.store import Create, Store, Update, copy_of, kinds
 from orchestrator.core.store.changes import to_action
 from orchestrator.core.volumes.backups.schedule import why_backup_cannot_start
@@ -73,7 +73,7 @@ class VolumeWorld(World):
         self.given_up: defaultdict[str, set[int]] = defaultdict(set)
         self.doomed: set[str] = set()  # containers whose further writes are given up
         self.stopping: set[str] = set()
-        self.latest: dict[str, tuple[About, Files]] = {}  # the backups
+        self.latest: dict[str, tuple[VolumeMetadata, Files]] = {}  # the backups
         self.writes, self.numbers = count(1), count(nodes + 1)
         self.start_count = 0
         super().__init__(seed, nodes=nodes)
@@ -261,7 +261,7 @@ class VolumeWorld(World):
                         host.activate(volume, self.epoch, self.now)
         description = copy_of(self.snapshot.nodes[node_id]).description
         host.describe(description, node_id, assigned, used)
-        intents = NodeIntents()
+        intents = PendingNodeChanges()
         intents.put(node_id, Ready("boot", description))
         for name in self.names:
             self.known[node_id, name] = self.files(node_id, name) | host.disk.copies.get(name, (None, frozenset()))[1]
@@ -358,7 +358,7 @@ class VolumeWorld(World):
         label = self.hosts[node_id].label(volume, in_use=bool(self.agents[node_id].running))
         label.contents_at.CopyFrom(timestamp(self.now))
         self.report_volumes(node_id)
-        about, files = self.latest.get(name, (About(), frozenset()))
+        about, files = self.latest.get(name, (VolumeMetadata(), frozenset()))
         if not (
             volume_versions.has_version(about)
             and volume_versions.has_version(label)

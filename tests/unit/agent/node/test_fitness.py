@@ -101,7 +101,7 @@ async def test_a_hung_disk_holds_back_the_tasks_but_not_the_session(tmp_path, mo
     await member.assignments(assignments(3, make_task("t2")))
     assert (len(member.tasks), len(disk.calls)) == (0, 1), "the file would lack the second set"
     await member.assignments(assignments(4, make_revision(), make_task("t1"), complete=True))
-    await until(lambda: member.tasks.by_state()["running"] == 1)
+    await until(lambda: member.tasks.count_by_state()["running"] == 1)
     await node.close()
 
 

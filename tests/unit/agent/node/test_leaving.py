@@ -175,7 +175,7 @@ async def test_a_node_that_stays_after_all_takes_tasks_again(node: Node) -> None
     await asyncio.gather(leaving, return_exceptions=True)
     assert session.said == [True, False]
     await member.assignments(assignments(1, make_revision(), make_task("t2"), complete=True))
-    await until(lambda: member.tasks.by_state()["running"])
+    await until(lambda: member.tasks.count_by_state()["running"])
 
 
 def test_a_request_to_leave_waits_until_the_node_has_left_or_says_why_not() -> None:

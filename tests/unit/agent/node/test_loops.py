@@ -51,7 +51,7 @@ async def test_each_loop_of_a_member_restarts_alone(tmp_path: Path, monkeypatch:
             assert f'the loop "{name}"' in reported(member)
         assert await until(lambda: member.role.manager.pid) == pid
         member.tasks.apply(mirror_of(make_revision(), make_task("t1"), make_task("t2")))
-        await until(lambda: member.tasks.by_state()["running"] == 2)
+        await until(lambda: member.tasks.count_by_state()["running"] == 2)
         assert supervisor.running.keys() >= names
     finally:
         await node.close()
@@ -153,7 +153,7 @@ async def test_a_task_whose_worker_fails_is_adopted_again(tmp_path: Path, monkey
     stopping.desired_state = TASK_STATE_SHUTDOWN
     member.watermark(2)
     member.tasks.apply(mirror_of(make_revision(), stopping, make_task("t2")))
-    await until(lambda: member.tasks.by_state() == {"running": 1, "shutdown": 1})
+    await until(lambda: member.tasks.count_by_state() == {"running": 1, "shutdown": 1})
     assert 'the loop "task t1"' in reported(member)
     await node.close()
 

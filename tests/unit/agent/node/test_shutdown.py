@@ -70,5 +70,5 @@ async def test_tasks_stop_without_the_managers_and_do_not_count_as_failed(node: 
     session.connected_to = ""
     node.host.runtime.end("t1", 143)
     await stopping
-    assert member.tasks.by_state() == {"shutdown": 1}
+    assert member.tasks.count_by_state() == {"shutdown": 1}
     assert not session.said

@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.tasks import anonymous
 from agent.volumes import discarding
-from agent.volumes.discarding import Discarder
+from agent.volumes.discarding import AnonymousVolumeCleaner
 from tests.support.agents.fakes import make_revision, make_task, mirror_of
 from tests.support.agents.tasks import RUNNING, SHUTDOWN, Agents, agents
 from tests.support.waiting import until
@@ -177,7 +177,7 @@ async def test_a_node_discards_only_anonymous_volumes(node: Node) -> None:
     (await node.start() / "rows").write_text("1")
     await node.stop()
     await node.host.volumes.create(types.VolumeSpec(name="named"))
-    discarder = Discarder(node.host.volumes, node.host.clock)
+    discarder = AnonymousVolumeCleaner(node.host.volumes, node.host.clock)
     discarder.use(types.Node(discarded=[NAME, "named"]))
     running = asyncio.create_task(discarder.run())
     await until(lambda: node.volumes() == ["named"])
@@ -291,7 +291,7 @@ async def test_a_volume_is_set_aside_until_its_time_is_over_or_its_disk_runs_sho
         listed.set_aside[1].since.CopyFrom(timestamp(now - SET_ASIDE_FOR - 1))
     monkeypatch.setattr(discarding, "file_reserve", lambda _: 0)
     monkeypatch.setattr(discarding, "reserve", lambda _: inf if cause == "disk" and len(node.volumes()) == 2 else 0)
-    discarder = Discarder(node.host.volumes, node.host.clock)
+    discarder = AnonymousVolumeCleaner(node.host.volumes, node.host.clock)
     discarder.use(listed)
     running = asyncio.create_task(discarder.run())
     await until(lambda: len(node.volumes()) < 2)

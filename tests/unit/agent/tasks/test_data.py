@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 from agent.session.mirror import Mirror
 from agent.tasks import data
 from agent.volumes import file_lists, upgrades
-from agent.volumes.listing import Settled
+from agent.volumes.listing import SettledFiles
 from tests.support.agents.fakes import make_revision, make_task, mirror_of
 from tests.support.agents.readiness import CHECKED, Program
 from tests.support.agents.tasks import RUNNING, SNAPSHOT, Agents, agents, contents, rows
@@ -197,14 +197,14 @@ async def test_a_volume_is_listed_once_before_the_start_and_once_after_the_exit(
 async def test_a_fingerprint_is_the_one_that_earlier_releases_stored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def write_list(_source: Path, _settled: Settled, listed: IO[bytes]) -> None:
+    async def write_list(_source: Path, _settled: SettledFiles, listed: IO[bytes]) -> None:
         listed.write(b"1:5.0 d \0" + b"2:6.0 d deep\0" + b"3:7.0 7.0 deep/my rows\0")
         listed.flush()
 
     monkeypatch.setattr(file_lists, "write_list", write_list)
     stored = "f12c858610238453bdebc5d4a5fcbb1f728ad53b8ddf5e6e6d0784ea58146d79"
     assert await upgrades.fingerprint(tmp_path) == stored
-    assert (await upgrades.fingerprint_and_inventory(tmp_path, "/data"))[0] == stored
+    assert (await upgrades.fingerprint_and_data_files(tmp_path, "/data"))[0] == stored
 
 
 @pytest.mark.parametrize("ending", ["change", "time", "new agent", "stop"])

@@ -589,7 +589,7 @@ async def test_a_task_that_the_guard_killed_says_so(agents: Agents) -> None:
         await host.sink.until(task_id, RUNNING)
     run = host.engine().backends.directories.run
     run.mkdir(exist_ok=True)
-    guard.write(run, {"t1": guard.GuardedLease("/swarm", 0.0), "t2": guard.GuardedLease("/swarm", float("inf"))})
+    guard.write_leases(run, {"t1": guard.GuardedLease("/swarm", 0.0), "t2": guard.GuardedLease("/swarm", float("inf"))})
     for task_id in ("t1", "t2"):
         host.runtime.end(task_id, 137)
         status = await host.sink.until(task_id, types.TASK_STATE_FAILED)

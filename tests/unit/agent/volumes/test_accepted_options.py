@@ -110,7 +110,7 @@ async def test_a_member_accepts_the_options_before_its_first_session(tmp_path: P
     await session.begun.wait()
     node.host.volumes.swarm = SwarmHooks()  # it ignores other options, as a release before this one
     await member.assignments(assignments(1, REVISION, make_task(), complete=True))
-    await until(lambda: member.tasks.by_state()["running"])
+    await until(lambda: member.tasks.count_by_state()["running"])
     await node.close()
     _, session = node.begin()
     await session.begun.wait()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.volumes.additions import take_inventory
+from agent.volumes.additions import list_data_files
 
 
 @pytest.mark.parametrize(
@@ -32,14 +32,14 @@ async def test_only_new_files_that_are_no_journal_are_additions(
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text("a")
         os.utime(tmp_path / name, (1000, 1000))
-    earlier = await take_inventory(tmp_path, "/data")
+    earlier = await list_data_files(tmp_path, "/data")
     subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True)  # noqa: ASYNC221
-    assert (await take_inventory(tmp_path, "/data")).only_adds_to(earlier) == has_only_added
+    assert (await list_data_files(tmp_path, "/data")).only_adds_to(earlier) == has_only_added
 
 
 @pytest.mark.parametrize(("target", "has_only_added"), [("/app/rows.db", False), ("/app/error.log", True)])
 async def test_a_mounted_file_is_judged_by_its_target(tmp_path: Path, target: str, has_only_added: bool) -> None:
     (file := tmp_path / "file").write_text("a")
-    earlier = await take_inventory(file, target)
+    earlier = await list_data_files(file, target)
     os.utime(file, (1000, 1000))
-    assert (await take_inventory(file, target)).only_adds_to(earlier) == has_only_added
+    assert (await list_data_files(file, target)).only_adds_to(earlier) == has_only_added

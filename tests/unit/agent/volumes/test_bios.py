@@ -5,19 +5,19 @@ from pathlib import Path
 import pytest
 
 from agent.volumes.blocks import bios, trace
-from agent.volumes.blocks.bios import Bios
+from agent.volumes.blocks.bios import RunningWriteTracker
 from agent.volumes.blocks.ranges import union
 
 
 def test_a_split_write_of_the_device_mapper_runs_whole_until_its_last_part_is_reported() -> None:
-    mapper = Bios(reports_parts=False)
+    mapper = RunningWriteTracker(reports_parts=False)
     assert mapper.record_events([(100, 400)], []) == mapper.running_writes() == [(100, 400)]
     assert mapper.record_events([], [(384, 400)]) == mapper.running_writes() == []
     assert mapper.sectors_seen == 300
 
 
 def test_a_split_write_of_md_runs_until_its_last_part_is_reported() -> None:
-    raid = Bios(reports_parts=True)
+    raid = RunningWriteTracker(reports_parts=True)
     assert union(raid.record_events([(100, 400)], [(100, 256)])) == raid.running_writes() == [(100, 400)]
     raid.record_events([], [(256, 400)])
     assert (raid.running_writes(), raid.sectors_seen) == ([], 300)
@@ -25,14 +25,14 @@ def test_a_split_write_of_md_runs_until_its_last_part_is_reported() -> None:
 
 @pytest.mark.parametrize(("reports_parts", "written"), [(True, (384, 400)), (False, (0, 400))])
 def test_a_write_from_before_the_trace_counts(reports_parts: bool, written: tuple[int, int]) -> None:
-    device = Bios(reports_parts=reports_parts)
+    device = RunningWriteTracker(reports_parts=reports_parts)
     assert device.record_events([], [(384, 400)]) == [written]
     device.record_events([(500, 600)], [(500, 600)])
     assert device.sectors_seen == 116
 
 
 def test_of_two_writes_with_one_end_either_may_complete_first() -> None:
-    mapper = Bios(reports_parts=False)
+    mapper = RunningWriteTracker(reports_parts=False)
     mapper.record_events([(100, 400), (392, 400)], [(392, 400)])
     assert mapper.running_writes() == [(100, 400)]
     mapper.record_events([], [(392, 400)])
@@ -42,7 +42,7 @@ def test_of_two_writes_with_one_end_either_may_complete_first() -> None:
 def test_a_device_that_reports_no_completions_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bios, "MAX_RUNNING", 1)
     with pytest.raises(OSError, match="have not completed"):
-        Bios(reports_parts=True).record_events([(0, 8), (8, 16)], [])
+        RunningWriteTracker(reports_parts=True).record_events([(0, 8), (8, 16)], [])
 
 
 @pytest.mark.parametrize(

@@ -63,10 +63,10 @@ async def test_a_lease_counts_from_the_request_however_late_the_answer_comes(nod
     second = node.leases.request()
     node.now += 8
     await node.answer(first, "v1")
-    assert guard.read(node.run) == {"c1": guard.GuardedLease("/parent", 100 + LEASE)}
+    assert guard.read_leases(node.run) == {"c1": guard.GuardedLease("/parent", 100 + LEASE)}
     await node.answer(second, "v1")
     await node.answer(first, "v1")
-    assert guard.read(node.run) == {"c1": guard.GuardedLease("/parent", 105 + LEASE)}
+    assert guard.read_leases(node.run) == {"c1": guard.GuardedLease("/parent", 105 + LEASE)}
 
 
 async def test_only_the_first_lease_is_reported_at_once(node: Node) -> None:
@@ -89,7 +89,7 @@ async def test_a_container_begins_only_with_a_lease(node: Node) -> None:
     await node.answer(node.leases.request(), "v1")
     node.users["data"].append("c3")
     await node.leases.admit("data")
-    assert set(guard.read(node.run)) == {"c1", "c3"}
+    assert set(guard.read_leases(node.run)) == {"c1", "c3"}
     node.now += LEASE - 5
     with pytest.raises(NoLease):
         await node.leases.admit("data")
@@ -114,18 +114,21 @@ async def test_a_singleton_starts_only_with_a_lease_and_is_guarded_until_the_fir
     await node.leases.record_response(
         dispatcher.Leases(request=node.leases.request(), volume_ids=["v1"], task_ids=["t2"])
     )
-    assert {id_: entry.until for id_, entry in guard.read(node.run).items()} == {"c1": 100 + LEASE, "t2": 105 + LEASE}
+    assert {id_: entry.until for id_, entry in guard.read_leases(node.run).items()} == {
+        "c1": 100 + LEASE,
+        "t2": 105 + LEASE,
+    }
 
 
 async def test_a_task_whose_lease_was_withdrawn_is_no_longer_guarded(node: Node) -> None:
     node.volume.spec.ClearField("copies")
     node.tasks = ["c2"]
     await node.leases.record_response(dispatcher.Leases(request=node.leases.request(), task_ids=["c2"]))
-    assert list(guard.read(node.run)) == ["c2"]
+    assert list(guard.read_leases(node.run)) == ["c2"]
     node.tasks, node.released = [], ["c2"]
     assert node.leases.request() == 0
     await node.leases.refresh_guard()
-    assert not guard.read(node.run)
+    assert not guard.read_leases(node.run)
 
 
 @pytest.mark.parametrize("is_known", [True, False])
@@ -133,36 +136,36 @@ async def test_a_new_agent_process_neither_extends_nor_drops_the_lease_of_a_sing
     node: Node, monkeypatch: pytest.MonkeyPatch, is_known: bool
 ) -> None:
     earlier = {"t1": guard.GuardedLease("/parent", 90.0)}
-    guard.write(node.run, earlier)
+    guard.write_leases(node.run, earlier)
     monkeypatch.setattr(guard, "has_processes", lambda *_: True)
     node.tasks, node.users = (["t1"], {"data": ["t1"]}) if is_known else ([], {})
     await node.answer(node.leases.request(), "v1")
-    assert guard.read(node.run) == earlier
+    assert guard.read_leases(node.run) == earlier
 
 
 async def test_a_container_stays_listed_until_it_is_gone(node: Node) -> None:
     await node.answer(node.leases.request(), "v1")
     await node.answer(node.leases.request())  # the volume leaves this node
-    assert guard.read(node.run)["c1"].until == 100 + LEASE
+    assert guard.read_leases(node.run)["c1"].until == 100 + LEASE
     node.users["data"] = []
     await node.leases.refresh_guard()
-    assert guard.read(node.run) == {}
+    assert guard.read_leases(node.run) == {}
 
 
 async def test_a_volume_whose_failover_is_turned_off_loses_its_lease(node: Node) -> None:
     await node.answer(node.leases.request(), "v1")
     node.volume.spec.copies.ClearField("failover")
     await node.leases.refresh_guard()
-    assert guard.read(node.run) == {}
+    assert guard.read_leases(node.run) == {}
     assert node.leases.request() == 0
     assert not node.leases.has_lease("v1"), "the managers would expect a node that is cut off to stop its containers"
 
     node.now += 10 * LEASE
     node.volume.spec.copies.failover.CopyFrom(duration(60))
     await node.answer(node.leases.request())
-    assert guard.read(node.run) == {}, "the old lease would kill the container"
+    assert guard.read_leases(node.run) == {}, "the old lease would kill the container"
     await node.answer(node.leases.request(), "v1")
-    assert node.leases.has_lease("v1") and guard.read(node.run)["c1"].until == node.now + LEASE
+    assert node.leases.has_lease("v1") and guard.read_leases(node.run)["c1"].until == node.now + LEASE
 
 
 @pytest.mark.slow
@@ -176,7 +179,7 @@ async def test_the_guard_ends_a_container_when_its_lease_ends(tmp_path: Path, mo
     def kill(host: object, parent: str, id_: str) -> None:
         ended.append((parent, id_))
         process.kill()
-        guard.write(tmp_path, {})
+        guard.write_leases(tmp_path, {})
 
     async def freeze(*_: object, frozen: bool) -> bool:
         return True
@@ -184,8 +187,8 @@ async def test_the_guard_ends_a_container_when_its_lease_ends(tmp_path: Path, mo
     monkeypatch.setattr(cgroups, "kill", kill)
     monkeypatch.setattr(cgroups, "freeze", freeze)
     now = guard.now()
-    guard.write(tmp_path, {"c1": guard.GuardedLease("/p", now + 0.2), "c2": guard.GuardedLease("/p", now + 60)})
-    await guard.guard(tmp_path)
+    guard.write_leases(tmp_path, {"c1": guard.GuardedLease("/p", now + 0.2), "c2": guard.GuardedLease("/p", now + 60)})
+    await guard.kill_expired_containers(tmp_path)
     assert ended == [("/p", "c1")] and guard.now() >= now + 0.2
     assert process.wait() == -9
 
@@ -218,9 +221,9 @@ async def test_the_guard_kills_a_container_that_starts_after_its_lease(
 ) -> None:
     monkeypatch.setattr(guard, "cgroups", host := Mock(freeze=AsyncMock()))
     host.is_empty.side_effect = [True, False]
-    host.kill.side_effect = lambda *_: guard.write(tmp_path, {})
-    guard.write(tmp_path, {"c1": guard.GuardedLease("/parent", 0.0)})
-    await guard.guard(tmp_path)
+    host.kill.side_effect = lambda *_: guard.write_leases(tmp_path, {})
+    guard.write_leases(tmp_path, {"c1": guard.GuardedLease("/parent", 0.0)})
+    await guard.kill_expired_containers(tmp_path)
     host.kill.assert_called_once_with(host.hierarchies(), "/parent", "c1")
 
 
@@ -232,16 +235,18 @@ async def test_the_guard_keeps_killing_a_container_whose_cgroup_cannot_be_read(
     group.mkdir(parents=True)
     monkeypatch.setattr(cgroups, "hierarchies", lambda: cgroups.Hierarchies(unified=tmp_path))
     refuse(monkeypatch, errno.EACCES, group / "cgroup.procs")
-    guard.write(tmp_path, {"c1": guard.GuardedLease("/parent", 0.0)})
+    guard.write_leases(tmp_path, {"c1": guard.GuardedLease("/parent", 0.0)})
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(guard.guard(tmp_path, is_asked_to_stop=lambda: True), 10 * guard.PERIOD)
+        await asyncio.wait_for(
+            guard.kill_expired_containers(tmp_path, is_asked_to_stop=lambda: True), 10 * guard.PERIOD
+        )
     assert (group / "cgroup.kill").read_text() == "1"
 
 
 def test_a_guard_runs_although_swarmd_has_exited_during_its_start(tmp_path: Path) -> None:
     waiting, ready = os.pipe()
     os.close(waiting)
-    guard.write(tmp_path, {})
+    guard.write_leases(tmp_path, {})
     command = python("-m", guard.MODULE, str(tmp_path), "--ready-fd", str(ready))
     done = subprocess.run(command, pass_fds=[ready], capture_output=True, timeout=60, check=False)
     os.close(ready)
@@ -264,17 +269,17 @@ async def test_after_signals_the_guard_stays_until_it_has_killed_the_container(t
     container = await asyncio.create_subprocess_exec("sleep", "60")
     try:
         (group / "cgroup.procs").write_text(str(container.pid))
-        guard.write(tmp_path, {"c1": guard.GuardedLease(parent, guard.now() + 600)})
+        guard.write_leases(tmp_path, {"c1": guard.GuardedLease(parent, guard.now() + 600)})
         with await processes.start(
             python("-m", guard.__name__, str(tmp_path)), tmp_path / "log", timeout=60
         ) as process:
             for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
                 process.send(number)
-            guard.write(tmp_path, {"c1": guard.GuardedLease(parent, guard.now() + 0.6)})
+            guard.write_leases(tmp_path, {"c1": guard.GuardedLease(parent, guard.now() + 0.6)})
             assert await asyncio.wait_for(process.exited(), 30) == "exit code 0"
         assert await asyncio.wait_for(container.wait(), 30) == -signal.SIGKILL
     finally:
-        guard.write(tmp_path, {})
+        guard.write_leases(tmp_path, {})
         cgroups.kill(host, parent, "c1")
         await container.wait()
         group.rmdir()

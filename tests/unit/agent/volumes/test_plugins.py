@@ -209,7 +209,7 @@ async def test_the_plugin_unmounts_its_dead_mount_itself(plugin: Plugin, monkeyp
     async def is_dead(path: Path) -> bool:
         return (path / "dead").exists()
 
-    monkeypatch.setattr("agent.volumes.plugins.mounts.is_dead", is_dead)
+    monkeypatch.setattr("agent.volumes.plugins.mounts.is_dead_mount", is_dead)
     await store.provide("new", SPEC, None)
     assert plugin.killed == ["old"] and plugin.data.is_mount() and store.path("data").samefile(plugin.data)
 

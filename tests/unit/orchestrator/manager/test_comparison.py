@@ -12,7 +12,7 @@ from swarm.v1.raft_pb2 import HashStateRequest, StateHashes
 from orchestrator.core.consensus import Member
 from orchestrator.core.store import Create, Store
 from orchestrator.core.store.store import MAX_RECORDED
-from orchestrator.features.findings.cluster.faults import MISSES_FOR_WARNING, state_findings
+from orchestrator.features.findings.cluster.faults import MISSES_FOR_WARNING, diverged_manager_findings
 from orchestrator.features.findings.finding import Observed
 from orchestrator.manager.comparison import ManagerStateService, StateComparer
 from tests.support.managers.dispatcher_worlds import World, node
@@ -56,7 +56,7 @@ class Managers(World):
     async def found(self) -> list[tuple[str, str]]:
         await self.comparer.compare_all()
         observed = Observed(self.log.status(), compared=self.comparer.results)
-        self.findings = list(state_findings(self.store.snapshot(), observed))
+        self.findings = list(diverged_manager_findings(self.store.snapshot(), observed))
         return [(each.name, each.kind) for each in self.findings]
 
 
@@ -96,7 +96,7 @@ async def test_two_managers_cannot_tell_which_is_right_and_a_new_log_ends_the_fi
     assert "no majority shows which is right" in swarm.findings[0].problem
     swarm.log.members["n2"] = Member("n2", "", "second log")
     assert not list(
-        state_findings(swarm.store.snapshot(), Observed(swarm.log.status(), compared=swarm.comparer.results))
+        diverged_manager_findings(swarm.store.snapshot(), Observed(swarm.log.status(), compared=swarm.comparer.results))
     )
 
 

@@ -10,7 +10,7 @@ from swarm.identity.peers import TlsMaterial
 from swarm.v1 import types_pb2
 
 from orchestrator.core.identity.authority import RootAuthority, create_successor
-from orchestrator.core.raft.admission import supported_level
+from orchestrator.core.raft.admission import ask_supported_feature_level
 from orchestrator.manager.bootstrap import read_bootstrap
 from orchestrator.manager.options import ManagerPaths
 from tests.support.managers.processes import DEADLINE, Host
@@ -46,9 +46,9 @@ async def test_a_manager_that_was_away_listens_to_managers_that_it_does_not_know
     await second.stop()
     await first.stop()
     await first.start()  # alone it finds no leader, and cannot know what it missed
-    assert await supported_level(first.address, newer, DEADLINE)
+    assert await ask_supported_feature_level(first.address, newer, DEADLINE)
 
     await second.start(first.address)
     await first.until(lambda info: bool(info.leader_id))
     with pytest.raises(Unauthenticated):  # nothing was missed: this one is a stranger
-        await supported_level(first.address, newer, DEADLINE)
+        await ask_supported_feature_level(first.address, newer, DEADLINE)

@@ -14,9 +14,9 @@ from orchestrator.backups.scheduled import ScheduledBackups
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.objects.backups import request_backup
 from orchestrator.core.queries.isolated_nodes import is_isolated_node
-from orchestrator.core.queries.standby import may_serve_original
+from orchestrator.core.queries.standby import may_belong_to_original_swarm
 from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
-from orchestrator.core.volumes.backups.schedule import backup_subjects, due_at, why_backup_cannot_start
+from orchestrator.core.volumes.backups.schedule import backup_due_at, objects_with_backups, why_backup_cannot_start
 from orchestrator.features.findings.workloads.images import image_findings
 from orchestrator.features.https import orders
 from orchestrator.manager.offline import cut_changes
@@ -50,7 +50,7 @@ def restored(node_id: str = "spare", address: int = 9) -> Snapshot:
 
 def test_it_makes_no_backups() -> None:
     snapshot = restored()
-    assert ["swarm resume" in why_backup_cannot_start(snapshot, each) for each in backup_subjects(snapshot)] == [
+    assert ["swarm resume" in why_backup_cannot_start(snapshot, each) for each in objects_with_backups(snapshot)] == [
         True,
         True,
     ]
@@ -80,19 +80,19 @@ def test_only_a_new_host_at_a_new_address_is_isolated() -> None:
 def test_it_calls_a_node_only_after_that_has_connected() -> None:
     snapshot = restored(address=1)
     worker = copy_of(snapshot.nodes["w1"])
-    assert may_serve_original(snapshot, worker)
+    assert may_belong_to_original_swarm(snapshot, worker)
     worker.status.epoch = require_cluster(snapshot).epoch
-    assert not may_serve_original(snapshot, worker)
+    assert not may_belong_to_original_swarm(snapshot, worker)
 
 
 def test_its_first_backup_waits_a_while_for_the_images() -> None:
     snapshot = restored()
-    assert NOW + 60 < due_at(snapshot, require_cluster(snapshot)) < NOW + 3600
+    assert NOW + 60 < backup_due_at(snapshot, require_cluster(snapshot)) < NOW + 3600
     node, image = copy_of(snapshot.nodes["spare"]), copy_of(snapshot.table(kinds.IMAGE)["sha256:a"])
     node.status.state, node.description.feature_level = types.NODE_STATE_READY, 5
     node.status.epoch = require_cluster(snapshot).epoch
     image.variants[0].holders.add(node_id="spare", confirmed=True)
-    assert due_at(snapshot.with_changes([Update(node), Update(image)]), require_cluster(snapshot)) == 0
+    assert backup_due_at(snapshot.with_changes([Update(node), Update(image)]), require_cluster(snapshot)) == 0
 
 
 @pytest.mark.virtual_time

@@ -17,7 +17,7 @@ from swarm.v1.stacks_pb2 import PRUNING_WHEN_SERVED
 
 from orchestrator.api.services.requests import change_service
 from orchestrator.core.objects import plain
-from orchestrator.core.services.rollbacks import restored_spec
+from orchestrator.core.services.rollbacks import spec_after_rollback
 from orchestrator.core.store import Snapshot, Update, copy_of, kinds
 from orchestrator.features.delivery.releases import beginning, draft
 from orchestrator.features.delivery.releases import history as stack_history
@@ -166,7 +166,7 @@ class History:
         previous = self.snapshot.revisions.get(service.previous_revision_id)
         if previous is not None and self.rng.random() < 0.3:  # as after a failed update
             back = copy_of(service)
-            back.spec.CopyFrom(restored_spec(self.snapshot, service, previous)[0])
+            back.spec.CopyFrom(spec_after_rollback(self.snapshot, service, previous)[0])
             back.revision_id, back.previous_revision_id = previous.id, ""
             self.snapshot = self.snapshot.with_changes([Update(back)])
         elif service.HasField("canary") and self.rng.random() < 0.5:

@@ -18,7 +18,7 @@ from orchestrator.features.delivery.sources.confined.programs import (
     RepositoryUnreadable,
     run,
 )
-from orchestrator.features.delivery.sources.confined.remotes import Remote, shown_server
+from orchestrator.features.delivery.sources.confined.remotes import Remote, server_for_messages
 
 MAX_NESTING = 8  # of submodules
 MAX_PACKS = 200  # of one repository; each fetch adds one or two, and Git searches them all
@@ -120,7 +120,7 @@ class Checkout:
         return tree
 
     def _write_lfs_files(self, path: str, submodules: Sequence[Path]) -> None:
-        pointers = list(lfs.pointers(self._directory, submodules))
+        pointers = list(lfs.find_lfs_pointers(self._directory, submodules))
         settings = self._read_git_config(".lfsconfig") if pointers else {}
         wanted = []
         for pointer in pointers:
@@ -128,7 +128,7 @@ class Checkout:
             if not lfs.is_excluded(name, settings.get("lfs.fetchexclude", "")):
                 wanted.append(pointer)
         if wanted:
-            lfs.Downloads(self._remote, self._credentials, settings.get("lfs.url", "")).replace(wanted)
+            lfs.LfsDownloader(self._remote, self._credentials, settings.get("lfs.url", "")).replace(wanted)
 
     def _write_submodule(self, directory: Path, remote: Remote, commit: str, nesting: int) -> None:
         if nesting > MAX_NESTING:
@@ -170,9 +170,9 @@ class Checkout:
                 raise CommitRefused(
                     f'the submodule "{directory}" has no URL in .gitmodules; add one, or remove the submodule'
                 )
-            if (remote := self._remote.sibling(url)) is None:
+            if (remote := self._remote.submodule_remote(url)) is None:
                 raise CommitRefused(
-                    f'the submodule "{directory}" is at {shown_server(url)}, not on the followed server; '
+                    f'the submodule "{directory}" is at {server_for_messages(url)}, not on the followed server; '
                     f"mirror it there, or {_SKIP}"
                 )
             yield Submodule(directory, remote, entry.split()[2])

@@ -14,7 +14,7 @@ from orchestrator.features.delivery.sources.confined.programs import (
     KNOWN_HOSTS,
     Credentials,
     RepositoryUnreadable,
-    configure,
+    configure_git,
     run,
 )
 
@@ -43,9 +43,9 @@ def _fetch(job: dict[str, Any], credentials: Credentials) -> dict[str, str]:
     ref, head = _resolve_ref(job["url"], job["branch"])
     if head == job["known_commit"] or not Path(WORKSPACE).exists():
         return {"commit": head}
-    from orchestrator.features.delivery.sources.confined.updating import update  # most polls do not need it
+    from orchestrator.features.delivery.sources.confined.updating import update_workspace  # most polls do not need it
 
-    return update(job, credentials, ref, head)
+    return update_workspace(job, credentials, ref, head)
 
 
 def _one_line(text: str) -> str:
@@ -55,7 +55,7 @@ def _one_line(text: str) -> str:
 def main() -> None:
     job = json.load(sys.stdin)
     try:
-        result = _fetch(job, configure(job))
+        result = _fetch(job, configure_git(job))
     except RepositoryUnreadable as error:
         result = {"error": str(error).replace(job["password"], "***") if job["password"] else str(error)}
     for name, limit in _MAX_TEXTS.items():

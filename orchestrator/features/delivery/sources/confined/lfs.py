@@ -37,7 +37,12 @@ from orchestrator.features.delivery.sources.confined.programs import (
     free_bytes,
     run,
 )
-from orchestrator.features.delivery.sources.confined.remotes import HTTPS_PORT, Remote, parse_remote, shown_server
+from orchestrator.features.delivery.sources.confined.remotes import (
+    HTTPS_PORT,
+    Remote,
+    parse_remote,
+    server_for_messages,
+)
 
 MAX_POINTER = 1024  # bytes, by the specification
 MAX_BATCH = 100  # objects; servers refuse more
@@ -49,7 +54,7 @@ _MEDIA_TYPE = "application/vnd.git-lfs+json"
 _POINTER = re.compile(rb"version https://git-lfs\.github\.com/spec/v1\s+oid sha256:([0-9a-f]{64})\s+size ([0-9]+)\s*")
 
 
-class Pointer(NamedTuple):
+class LfsPointer(NamedTuple):
     file: Path
     oid: str
     size: int
@@ -62,13 +67,13 @@ class Pointer(NamedTuple):
         return _LFS_CACHE / f"{self.oid}-{self.file.stat().st_mode:o}"
 
 
-def remove_unused() -> None:
+def remove_unused_cached_files() -> None:
     for file in _LFS_CACHE.glob("*"):
         if file.stat().st_nlink == 1:
             file.unlink()
 
 
-def pointers(directory: Path, submodules: Sequence[Path]) -> Iterator[Pointer]:
+def find_lfs_pointers(directory: Path, submodules: Sequence[Path]) -> Iterator[LfsPointer]:
     """Yields the LFS pointers in the directory, outside its submodules. It follows no links."""
     skipped = set(submodules)
     for parent, below, names in os.walk(directory):
@@ -78,7 +83,7 @@ def pointers(directory: Path, submodules: Sequence[Path]) -> Iterator[Pointer]:
             if os.lstat(f"{parent}/{name}").st_size > MAX_POINTER or (file := Path(parent, name)).is_symlink():
                 continue
             if found := _POINTER.fullmatch(file.read_bytes()):
-                yield Pointer(file, found[1].decode(), int(found[2]))
+                yield LfsPointer(file, found[1].decode(), int(found[2]))
 
 
 def is_excluded(path: PurePosixPath, patterns: str) -> bool:
@@ -93,7 +98,7 @@ def is_excluded(path: PurePosixPath, patterns: str) -> bool:
     return False
 
 
-class Downloads:
+class LfsDownloader:
     """Downloads the LFS files of one repository. `url` is the setting `lfs.url`, or empty."""
 
     def __init__(self, remote: Remote, credentials: Credentials, url: str) -> None:
@@ -104,7 +109,7 @@ class Downloads:
             _tls_context_trusting(credentials.ca_file, SYSTEM_CAS),
         )
 
-    def replace(self, wanted: Sequence[Pointer]) -> None:
+    def replace(self, wanted: Sequence[LfsPointer]) -> None:
         """Replaces the pointers with their files, from the cache or the server.
 
         Raises RepositoryUnreadable, CommitRefused and OSError."""
@@ -125,7 +130,7 @@ class Downloads:
         remote = self._remote
         if self._url and _server_of(self._url) != self._server:  # whoever can push could choose any host
             raise _ForbiddenLocation(
-                f"{shown_server(self._url)}, not on the followed server; remove `lfs.url` from .lfsconfig"
+                f"{server_for_messages(self._url)}, not on the followed server; remove `lfs.url` from .lfsconfig"
             )
         if self._url or remote.scheme != "ssh":
             return {"href": self._url or f"{remote.url.rstrip('/').removesuffix('.git')}.git/info/lfs"}
@@ -133,7 +138,7 @@ class Downloads:
         answer = run(*self._credentials.ssh, f"-p{remote.port}", f"{remote.user}@{remote.host}", command)
         return dict(json.loads(answer))
 
-    def _request_download_urls(self, batch: Sequence[Pointer]) -> dict[str, Any]:
+    def _request_download_urls(self, batch: Sequence[LfsPointer]) -> dict[str, Any]:
         endpoint = self._batch_endpoint()
         objects = {each.oid: {"oid": each.oid, "size": each.size} for each in batch}
         body = json.dumps({"operation": "download", "transfers": ["basic"], "objects": list(objects.values())})
@@ -141,7 +146,7 @@ class Downloads:
         with self._request(f"{endpoint['href'].rstrip('/')}/objects/batch", headers, body) as response:
             return {each["oid"]: each for each in json.load(response)["objects"]}
 
-    def _download(self, pointer: Pointer, answer: Mapping[str, Any]) -> None:
+    def _download(self, pointer: LfsPointer, answer: Mapping[str, Any]) -> None:
         if error := answer.get("error"):
             raise RepositoryUnreadable(f"the server says: {error['message']}")
         action, digest = answer["actions"]["download"], hashlib.sha256()
@@ -158,7 +163,9 @@ class Downloads:
         for _ in range(MAX_REDIRECTS):
             target, server = parse_remote(url), _server_of(url)
             if target is None or (target.scheme != "https" and server != self._server):
-                raise _ForbiddenLocation(f"{shown_server(url)}, without HTTPS; let the server name an https:// URL")
+                raise _ForbiddenLocation(
+                    f"{server_for_messages(url)}, without HTTPS; let the server name an https:// URL"
+                )
             sent = {"User-Agent": "git-lfs (swarmd)", **(self._credentials.headers if server == self._server else {})}
             if server == named:  # a redirect to another host gets no token
                 sent |= {name.title(): value for name, value in headers.items()}
@@ -187,7 +194,7 @@ class Downloads:
         return connection
 
 
-def _restore_from_cache(pointer: Pointer) -> bool:
+def _restore_from_cache(pointer: LfsPointer) -> bool:
     """Replaces the pointer with its file from the cache, if an earlier poll has downloaded that.
 
     Returns whether it did."""
@@ -221,7 +228,7 @@ def _error_message(response: HTTPResponse) -> str:
 
 
 @contextmanager
-def _errors_naming_file(pointer: Pointer) -> Iterator[None]:
+def _errors_naming_file(pointer: LfsPointer) -> Iterator[None]:
     name = f'the Git LFS file "{pointer.file}"'
     try:
         yield

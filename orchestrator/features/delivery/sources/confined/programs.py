@@ -48,7 +48,7 @@ class Credentials(NamedTuple):
     ca_file: Path
 
 
-def configure(job: dict[str, Any]) -> Credentials:
+def configure_git(job: dict[str, Any]) -> Credentials:
     """Sets up Git and ssh with the job's credentials, and returns these. Git gets its settings through the environment."""
     for path, text in ((_KEY, job["ssh_key"]), (KNOWN_HOSTS, job["known_hosts"]), (_CA, job["ca_pem"])):
         path.touch(0o600)

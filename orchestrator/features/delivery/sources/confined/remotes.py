@@ -25,7 +25,7 @@ class Remote(NamedTuple):
             return f"ssh://{self.user}@{self.host}:{self.port}{self.path}"
         return f"{self.user}@{self.host}:{self.path}"
 
-    def sibling(self, url: str) -> Remote | None:
+    def submodule_remote(self, url: str) -> Remote | None:
         """Returns the repository at a submodule's `url`, or None if that is on another server.
 
         The result uses the protocol of this repository, so that the same credentials work."""
@@ -48,7 +48,7 @@ def parse_remote(url: str) -> Remote | None:
     return Remote(scheme, found["user"] or "", found["host"].lower(), port, found["path"])
 
 
-def shown_server(url: str) -> str:
+def server_for_messages(url: str) -> str:
     """The server of a URL, for messages. The rest of a URL may have a token."""
     remote = parse_remote(url)
     if remote is None:

@@ -19,7 +19,7 @@ from orchestrator.features.delivery.sources.confined.programs import (
 from orchestrator.features.delivery.sources.confined.remotes import parse_remote
 
 
-def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -> dict[str, str]:
+def update_workspace(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -> dict[str, str]:
     """Checks the newest commit out into the workspace, and returns the fields of the poll's result.
 
     Raises RepositoryUnreadable. After a disk error the workspace may be damaged, so the process exits with an error."""
@@ -59,7 +59,7 @@ def _check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: 
         if error.errno == errno.ENOSPC:
             raise CommitTooLarge from None
         raise
-    lfs.remove_unused()
+    lfs.remove_unused_cached_files()
 
 
 def _empty_workspace() -> None:

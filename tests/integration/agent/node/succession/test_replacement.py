@@ -152,7 +152,7 @@ async def test_a_resolver_that_dies_during_the_handover_gets_a_successor(
 async def test_a_guard_stays_until_its_successor_runs(
     run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    guard.write(run, {"container": guard.GuardedLease("/none", guard.now() + 3600)})
+    guard.write_leases(run, {"container": guard.GuardedLease("/none", guard.now() + 3600)})
     first = await start(run, sys.executable, "-m", GUARD, str(run))
     await replace_outdated(run, tmp_path)
     assert processes_of(run) == {first}, "it runs the same code"

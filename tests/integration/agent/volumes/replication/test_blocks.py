@@ -76,9 +76,11 @@ def copy_of(copying: Copying, table: Path) -> Path:
 @pytest.fixture
 def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The sizes of the writes of captures and patches."""
-    sizes, write = [], files.write
+    sizes, write = [], files.write_parts
     monkeypatch.setattr(
-        files, "write", lambda file, parts, check: write(file, parts, lambda size: (sizes.append(size), check(size)))
+        files,
+        "write_parts",
+        lambda file, parts, check: write(file, parts, lambda size: (sizes.append(size), check(size))),
     )
     return sizes
 
@@ -86,13 +88,13 @@ def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 @pytest.mark.parametrize("table", ["ext4", "small blocks", "partition", "xfs"], indirect=True)
 async def test_no_change_is_missed(table: Path) -> None:
     draw, mirror, total = random.Random(1), bytearray(), 0
-    blocks = changes.follow(table.parent)
-    assert blocks is not None, changes.why_not_followed(table.parent)
+    blocks = changes.track_changed_blocks(table.parent)
+    assert blocks is not None, changes.why_writes_are_not_traced(table.parent)
     for _ in range(150):
         with files.opened(str(table), os.O_RDONLY | os.O_DIRECT) as file:
             found = blocks.take_changes(file, table.stat().st_size)
             mirror = mirror[: found.size].ljust(found.size, b"\0")
-            for offset, data in (*files.read(file, found.changed), *((a, bytes(b - a)) for a, b in found.holes)):
+            for offset, data in (*files.read_ranges(file, found.changed), *((a, bytes(b - a)) for a, b in found.holes)):
                 mirror[offset : offset + len(data)] = data
         assert hash(bytes(mirror)) == hash(table.read_bytes())
         total += sum(end - start for start, end in found.changed)
@@ -182,7 +184,7 @@ def lose_events(_: Copying, table: Path) -> None:
             with table.open("rb") as file, changes._lock:
                 write_page(table, 31)
                 os.fsync(file.fileno())
-                with files.ignoring(errno.EAGAIN):  # the trace is empty
+                with files.ignoring_errnos(errno.EAGAIN):  # the trace is empty
                     while os.read(int(link.name), 1 << 16):
                         pass
 
@@ -252,9 +254,9 @@ async def test_a_reflink_of_a_file_is_no_change_of_it(copying: Copying, patched:
 async def test_the_trace_is_read_before_a_neighbour_fills_it(table: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(changes, "READ_INTERVAL", 2 * TIMEOUT)
     monkeypatch.setattr(trace, "BUFFER_KIB", 64)  # about 1,000 events
-    seen, read = [], trace.Trace.read
-    monkeypatch.setattr(trace.Trace, "read", lambda self: (found := read(self), seen.extend(found))[0])
-    blocks, neighbour = changes.follow(table.parent), str(table.with_name("neighbour"))
+    seen, read = [], trace.DiskWriteTrace.read
+    monkeypatch.setattr(trace.DiskWriteTrace, "read", lambda self: (found := read(self), seen.extend(found))[0])
+    blocks, neighbour = changes.track_changed_blocks(table.parent), str(table.with_name("neighbour"))
     with (
         closing(blocks._disk),
         files.opened(str(table), os.O_RDONLY) as file,
@@ -273,7 +275,7 @@ async def test_the_trace_is_read_before_a_neighbour_fills_it(table: Path, monkey
 
 async def test_a_write_that_is_running_counts_again(table: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only LVM, LUKS and software RAID report a write before its data arrives."""
-    blocks = changes.follow(table.parent)
+    blocks = changes.track_changed_blocks(table.parent)
     with files.opened(str(table), os.O_RDONLY) as file:
         with monkeypatch.context() as stacked:
             stacked.setattr(blocks._disk, "running", lambda: [(0, 1 << 40)])
@@ -290,7 +292,7 @@ async def test_the_blocks_of_a_failed_round_go_with_the_next(
         raise OSError(errno.EIO, "Input/output error")
 
     with monkeypatch.context() as broken:
-        broken.setattr(files, "shape", fail)  # after the blocks are written
+        broken.setattr(files, "resize_and_punch_holes", fail)  # after the blocks are written
         assert (await copy(copying, lambda: write_page(patched, 20))).problems
     assert described(copying.copied) == before
 
@@ -350,14 +352,14 @@ def test_a_patch_stays_inside_the_copy(tmp_path: Path, path: bytes) -> None:
     (tree / "file link").symlink_to(tmp_path / "outside")
     patch = FilePatch(path=path, parts=[{"data": b"lost"}], size=4, attributes={"mode": 0o100600})
     with pytest.raises((Conflict, InvalidArgument)):
-        spares.Spares(tmp_path / "spares").apply_patches(tree, iter([patch]), nullcontext)
+        spares.SpareFiles(tmp_path / "spares").apply_patches(tree, iter([patch]), nullcontext)
     assert (tmp_path / "outside").read_text() == "kept"
 
 
 @pytest.mark.parametrize(
     ("table", "replacement", "reason"),
     [
-        ("ext4", (trace.Trace, "read", lambda _: []), "a test write did not appear"),
+        ("ext4", (trace.DiskWriteTrace, "read", lambda _: []), "a test write did not appear"),
         ("xfs", (trace, "_REMAP_EVENTS", ()), "a test reflink did not appear"),
         ("ext4", (trace, "exists", lambda path: path.name != "mq" and os.access(path, os.F_OK)), "not a plain disk"),
         (
@@ -378,8 +380,8 @@ async def test_a_doubtful_disk_is_not_traced(
     before = traces()
     with monkeypatch.context() as patched:
         patched.setattr(*replacement)
-        assert changes.follow(table.parent) is None
-    assert reason in changes.why_not_followed(table.parent) and traces() <= before
+        assert changes.track_changed_blocks(table.parent) is None
+    assert reason in changes.why_writes_are_not_traced(table.parent) and traces() <= before
 
 
 @pytest.mark.parametrize(
@@ -394,7 +396,7 @@ async def test_a_trace_that_may_lack_writes_fails(
     table: Path, monkeypatch: pytest.MonkeyPatch, limit: tuple[str, int], reason: str
 ) -> None:
     monkeypatch.setattr(trace, *limit)
-    traced = trace.Trace(table.stat().st_dev)
+    traced = trace.DiskWriteTrace(table.stat().st_dev)
     try:
         if "attached" in reason:
             monkeypatch.setattr(traced, "_read_sector_counter", lambda: 0)

@@ -23,7 +23,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 from agent.host import processes
 from agent.host.disk import text_or_empty
 from agent.volumes import file_lists, listing
-from agent.volumes.listing import Settled
+from agent.volumes.listing import SettledFiles
 from agent.volumes.replication import capture, rounds
 from tests.support.volumes.copying import LONG_AGO, TICK, Copying, copying, described, times
 from tests.support.waiting import TIMEOUT, idle, until
@@ -320,7 +320,7 @@ async def test_several_processes_share_the_comparison(copying: Copying) -> None:
     for name in names:
         copying.write(name, "")
     with tempfile.TemporaryFile() as listing:
-        await file_lists.write_list(copying.source, Settled(float("inf")), listing)
+        await file_lists.write_list(copying.source, SettledFiles(float("inf")), listing)
         async with file_lists.change_detector(copying.source, listing, share_bytes=1000) as changed:
             assert await changed() == []
             await asyncio.sleep(TICK)
@@ -381,4 +381,4 @@ def test_a_file_that_vanishes_while_it_is_listed_is_left_out(tmp_path: Path, mon
     monkeypatch.setattr(os, "listdir", lambda _: [b"gone", b"stays"])
     with tempfile.TemporaryFile() as listed:
         listing.main("list", str(tmp_path), str(listed.fileno()), "0")
-        assert [each.split(b" ")[2] for each in listing.records(listed.fileno())] == [b"", b"stays"]
+        assert [each.split(b" ")[2] for each in listing.read_records(listed.fileno())] == [b"", b"stays"]

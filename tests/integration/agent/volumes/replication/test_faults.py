@@ -21,7 +21,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 from agent.host import processes
 from agent.volumes import copies, file_lists
 from agent.volumes.replication import rsync, transfer
-from agent.volumes.replication.rounds import Round, copy_round
+from agent.volumes.replication.rounds import RoundResult, copy_round
 from tests.support.volumes.copying import LONG_AGO, NOW, Copying, copying
 
 __all__ = ["copying"]
@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.root]
 MB = 1 << 20
 
 
-async def one_round(copying: Copying, *, changing: bool = False, pace=None) -> Round:
+async def one_round(copying: Copying, *, changing: bool = False, pace=None) -> RoundResult:
     start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": replace(copying.target(), pace=pace)}
     async with asyncio.timeout(60):
         return await copy_round(
@@ -186,7 +186,7 @@ async def ending_early(_, start: CopyTransfer.Start, requests) -> AsyncIterator[
 
 BROKEN = Mock(side_effect=OSError(errno.EIO, "Input/output error"))
 FAULTS = {  # a pattern of the error → what is replaced
-    "^node n2: .*/data cannot be written": [("agent.volumes.blocks.spares.Spares.remove_unneeded", BROKEN)],
+    "^node n2: .*/data cannot be written": [("agent.volumes.blocks.spares.SpareFiles.remove_unneeded", BROKEN)],
     "^node n2: .*/data cannot be written: .*Input/output": [(copies, "exchange", BROKEN)],
     "^node n2: the list of a volume's files is damaged": [(file_lists, "compress_list", lambda _: [b"noise"])],
     "^node n2: a chunk of the copy is damaged": [

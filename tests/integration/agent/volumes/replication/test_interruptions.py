@@ -15,8 +15,8 @@ from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.volumes import unfinished
 from agent.volumes.file_lists import write_list
-from agent.volumes.listing import Settled
-from agent.volumes.replication.transfer import Steps, send
+from agent.volumes.listing import SettledFiles
+from agent.volumes.replication.transfer import PassState, send
 from tests.support.volumes.copying import LONG_AGO, Copying, copying
 from tests.support.waiting import until
 
@@ -40,8 +40,8 @@ async def stalled(copying: Copying, after: int, **target) -> AsyncIterator[async
             await asyncio.Event().wait()
 
     with tempfile.TemporaryFile() as listing:
-        await write_list(copying.source, Settled(float("inf")), listing)
-        steps, start = Steps(listing), CopyTransfer.Start(volume="data", generation=1)
+        await write_list(copying.source, SettledFiles(float("inf")), listing)
+        steps, start = PassState(listing), CopyTransfer.Start(volume="data", generation=1)
         steps.go.set()
         to = replace(copying.target(), pace=pace, **target)
         sending = asyncio.create_task(send(to, start, copying.source, steps, changing=True))

@@ -11,7 +11,7 @@ from swarm.host.process import run
 from swarm.v1.types_pb2 import NodeDescription
 
 from agent.host.layout import Directories
-from agent.volumes.replication.room import RoomReporter, VolumesToMeasure
+from agent.volumes.replication.room import DiskSpaceReporter, VolumesToMeasure
 from agent.volumes.store import VolumeStore
 
 pytestmark = pytest.mark.root
@@ -27,7 +27,7 @@ class Node:
             VolumeStore(Directories(directory, directory / "run")),
             VolumesToMeasure(own=["data"]),
         )
-        self.reporter = RoomReporter(self.store, SystemClock(), lambda: self.subjects, self._report)
+        self.reporter = DiskSpaceReporter(self.store, SystemClock(), lambda: self.subjects, self._report)
         self.reports: list[dict[str, tuple[int, int | None]]] = []
 
     def _report(self) -> None:

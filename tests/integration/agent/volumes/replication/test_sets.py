@@ -19,10 +19,10 @@ from swarm.v1.copies_pb2_grpc import NodeCopiesStub, add_NodeCopiesServicer_to_s
 
 from agent.host.disk import scratch
 from agent.volumes import copies
-from agent.volumes.copies import About, CopyStore
+from agent.volumes.copies import CopyStore, VolumeMetadata
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
-from agent.volumes.replication.sets import SetRound, VolumeInSet
+from agent.volumes.replication.sets import CopySetRound, VolumeInSet
 from agent.volumes.replication.transfer import CopyTarget
 from tests.support.managers.certificates import WORKER
 from tests.support.volumes.copying import AUTHORITY
@@ -67,7 +67,7 @@ class Pair:
             (self.directory / name / "number").write_text(str(number))
         yield
 
-    async def copy(self, failing: str = "") -> SetRound:
+    async def copy(self, failing: str = "") -> CopySetRound:
         targets = {"n2": CopyTarget("node n2", self.connect)}
         self.round += "r"
 
@@ -75,13 +75,13 @@ class Pair:
             if name == failing:
                 raise Unavailable("unreadable")
             start, room = (
-                About(volume=name, generation=1, set_round=self.round),
+                VolumeMetadata(volume=name, generation=1, set_round=self.round),
                 partial(scratch, self.directory / "tmp"),
             )
             return await copy_round(start, self.directory / name, targets, freeze, SystemClock(), scratch=room)
 
         members = {name: VolumeInSet(partial(one, name), targets) for name in NAMES}
-        made = SetRound(self.round, members, lambda _: self.frozen, SystemClock(), 60)
+        made = CopySetRound(self.round, members, lambda _: self.frozen, SystemClock(), 60)
         await made.run()
         return made
 

@@ -66,7 +66,7 @@ async def test_a_synchronous_write_is_waited_for_however_long_it_takes(
 ) -> None:
     copying.limit(longest_write=0)
     await slow.begin(way, table)
-    settling = asyncio.create_task(capture.settle(copying.source, SystemClock(), copying.limits))
+    settling = asyncio.create_task(capture.sync_running_writes(copying.source, SystemClock(), copying.limits))
     assert not (await asyncio.wait([settling], timeout=1))[0]
     slow.complete()
     assert (await settling).includes(table.stat())
@@ -88,7 +88,7 @@ async def test_an_open_file_is_unsettled_only_after_a_recent_direct_write(
     other, before = copying.write("other", "rests"), table.stat()
     await asyncio.sleep(2 * TICK)
     with files.opened(str(table), flags):
-        settled = await capture.settle(copying.source, SystemClock(), copying.limits)
+        settled = await capture.sync_running_writes(copying.source, SystemClock(), copying.limits)
     assert (settled.includes(table.stat()), settled.includes(other.stat())) == (is_settled, True)
     assert table.stat().st_ctime_ns == before.st_ctime_ns
 

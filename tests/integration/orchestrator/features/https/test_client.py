@@ -14,7 +14,7 @@ from swarm.v1.routes_pb2 import AcmeSpec
 
 from orchestrator.features.https import internal_ca, orders
 from orchestrator.features.https.client import authority, checks, dns_provider
-from orchestrator.features.https.keeper import run_client
+from orchestrator.features.https.keeper import run_acme_client
 from tests.support.https.keeper import Sites, shake_hands
 from tests.support.https.stub_server import RENEW, TOKEN, Stub, problem_of
 from tests.support.waiting import until
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 async def test_orders_by_http_and_dns(sites: Sites, stub: Stub, tmp_path: Path) -> None:
     async def client(job: AcmeJob) -> Mapping[str, AcmeResult]:
         job.http_port = stub.server_port
-        return await run_client(job)
+        return await run_acme_client(job)
 
     pebble, before = stub.pebble, stub.pebble.orders()
     await sites.secret("dns", f"\ufeffprovider=powerdns\r\nauth-token = {TOKEN}\r\npdns_server={stub.url}\r\n".encode())
@@ -82,28 +82,31 @@ def test_a_leader_without_ipv6_does_not_judge_aaaa_records(
 
 def test_failed_orders_say_why(job: AcmeJob, stub: Stub) -> None:
     stub.pebble.dns("add-a", "parked.example.org", addresses=["127.0.0.1"])
-    refused = problem_of(authority.order, job, "parked.example.org").problem
+    refused = problem_of(authority.order_certificate, job, "parked.example.org").problem
     assert refused.kind == "order-failed" and "for sale" in refused.problem and "port 80" in refused.advice
 
     job.spec.ca_pem = ""
-    untrusted = problem_of(authority.order, job, "shop.example.com").problem
+    untrusted = problem_of(authority.order_certificate, job, "shop.example.com").problem
     assert untrusted.kind == orders.UNREACHABLE and "certificate verify failed" in untrusted.problem
 
     job.spec.directory = f"{stub.url}/page"
-    assert "did not respond as an ACME server" in problem_of(authority.order, job, "shop.example.com").problem.problem
+    assert (
+        "did not respond as an ACME server"
+        in problem_of(authority.order_certificate, job, "shop.example.com").problem.problem
+    )
 
     job.spec.directory = f"{stub.url}/directory"
-    limited = problem_of(authority.order, job, "shop.example.com")
+    limited = problem_of(authority.order_certificate, job, "shop.example.com")
     assert (limited.problem.kind, limited.problem.problem) == ("rate-limit", "127.0.0.1 says: too many")
     assert 3600 < limited.retry_after <= 7200
 
 
 def test_the_authority_suggests_a_renewal(job: AcmeJob, sites: Sites, stub: Stub) -> None:
-    issued = internal_ca.issue(sites.api.snapshot.cluster.site_keys, ["a.test"], time.time())
+    issued = internal_ca.issue_certificates(sites.api.snapshot.cluster.site_keys, ["a.test"], time.time())
     job.chains["a.test"] = issued["a.test"].chain_pem
     for directory, earliest, latest in (("directory", RENEW, RENEW + 60), ("page", 0, 0)):
         job.spec.CopyFrom(AcmeSpec(directory=f"{stub.url}/{directory}"))
-        assert earliest <= authority.suggested_renewals(job, ["a.test"]).get("a.test", 0) <= latest
+        assert earliest <= authority.suggested_renewal_times(job, ["a.test"]).get("a.test", 0) <= latest
 
 
 @pytest.mark.parametrize(

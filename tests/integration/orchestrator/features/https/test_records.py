@@ -24,7 +24,7 @@ from swarm.v1.site_certificates_pb2 import SiteProblem
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.features.findings import Observed
 from orchestrator.features.findings.routes.proxies import dns_record_findings
-from orchestrator.features.https.records import RESULTS_TO_DECIDE, RecordKeeper
+from orchestrator.features.https.records import RESULTS_TO_DECIDE, DnsRecordKeeper
 from tests.support.https.keeper import Sites
 from tests.support.managers.api import Api
 from tests.support.ports import free_port
@@ -119,7 +119,7 @@ async def leader(server: PowerDns) -> AsyncIterator[Leader]:
         for number, (id_, addresses) in enumerate({"first": FIRST, "second": f"{SECOND}, {SIX}"}.items(), 10)
     ]
     await api.transactions.commit([Update(cluster), *map(Create, nodes)])
-    keeper = RecordKeeper(api.store, SystemClock(), made.problems, check=made.check, pause=made.pause)
+    keeper = DnsRecordKeeper(api.store, SystemClock(), made.problems, check=made.check, pause=made.pause)
     running = asyncio.create_task(keeper.run())
     yield made
     await cancel_and_wait(running)

@@ -12,7 +12,7 @@ from swarm.v1.acme_pb2 import AcmeJob
 
 from orchestrator.core.identity.authority import key_pem
 from orchestrator.features.https.client import authority
-from orchestrator.features.https.keeper import run_client
+from orchestrator.features.https.keeper import run_acme_client
 from tests.support.https.stub_server import Handler, Stub, problem_of
 
 pytestmark = pytest.mark.slow
@@ -56,7 +56,7 @@ def test_an_authority_is_verified_with_the_given_ca_or_else_with_those_of_the_ho
 ) -> None:
     job = AcmeJob(account_key_pem=key_pem(ec.generate_private_key(ec.SECP256R1())))
     job.spec.directory, job.spec.ca_pem = f"{url}/directory", given and (tmp_path / f"{given}.crt").read_text()
-    problem = problem_of(authority.order, job, "shop.example.com").problem.problem
+    problem = problem_of(authority.order_certificate, job, "shop.example.com").problem.problem
     assert ("says: too many" if is_trusted else "certificate verify failed") in problem
 
 
@@ -65,4 +65,4 @@ async def test_a_dns_provider_is_verified_with_the_cas_of_the_host(url: str, tex
     job = AcmeJob(dns_settings=f"provider=powerdns\nauth_token=expired\npdns_server={url}".encode())
     job.records.names.append("shop.example.com")
     job.records.healthy.append("192.0.2.1")
-    assert text in (await run_client(job))["shop.example.com"].problem.problem
+    assert text in (await run_acme_client(job))["shop.example.com"].problem.problem

@@ -110,7 +110,7 @@ def _lists(step):
     async def settle(source, clock, limits):
         """No file is settled, because the kernel stamps files with the real time."""
         await step()
-        return listing.Settled()
+        return listing.SettledFiles()
 
     async def write_list(source, settled, file):
         listing.main("list", str(source), str(file.fileno()), str(settled.before))
@@ -134,7 +134,7 @@ def _lists(step):
         for each in {tree / name for name in files_in(tree)} - listed:
             each.unlink()
 
-    yield capture.settle, settle
+    yield capture.sync_running_writes, settle
     yield file_lists.write_list, write_list
     yield file_lists.change_detector, comparing
     yield file_lists.apply_new_list, take_list
@@ -142,4 +142,4 @@ def _lists(step):
 
 
 def _paths_in(file):
-    return [each.split(b" ", 2)[2] for each in listing.records(file.fileno())]
+    return [each.split(b" ", 2)[2] for each in listing.read_records(file.fileno())]

@@ -226,7 +226,7 @@ def _files(world):
         return hashlib.sha256(repr(files_in(path)).encode()).hexdigest()
 
     async def fingerprint_and_inventory(path, target):
-        return await fingerprint(path), await additions.take_inventory(path, target)
+        return await fingerprint(path), await additions.list_data_files(path, target)
 
     async def tree_sizes(paths, **options):
         return [sum(map(len, files_in(path).values())) for path in paths]
@@ -242,7 +242,7 @@ def _files(world):
 
     yield host_files.check_source, check_source
     yield upgrades.fingerprint, fingerprint
-    yield upgrades.fingerprint_and_inventory, fingerprint_and_inventory
+    yield upgrades.fingerprint_and_data_files, fingerprint_and_inventory
     yield disk.tree_sizes, tree_sizes
     yield capture.capture_together, capture_together
     yield restic.Restic, partial(storage.Restic, world.storage)

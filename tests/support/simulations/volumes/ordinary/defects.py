@@ -50,7 +50,7 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
     ),
     "a short lease timer": ({"orchestrator.core.controllers.leases.TAKEOVER_DELAY": 1.0}, "nfs-directory", "two tasks"),
     "no finding of project files": (
-        {f"{FEATURES}.findings.project_file_findings": nothing},
+        {f"{FEATURES}.findings.data_in_container_findings": nothing},
         "project",
         "status does not name",
     ),

@@ -12,10 +12,10 @@ from swarm.basics.errors import Conflict, FailedPrecondition, InUse, ResourceExh
 from swarm.rules import volume_versions
 from swarm.v1 import types_pb2 as types
 
-from agent.volumes.copies import About, write_about
-from agent.volumes.replication.generations import activate, note_successor, protect_copy
-from agent.volumes.replication.reporting import has_overtaken_backup, may_be_last_copy, needs_new_report
-from agent.volumes.replication.sizes import ReplacedSizes
+from agent.volumes.copies import VolumeMetadata, write_metadata
+from agent.volumes.replication.generations import mark_as_replaced, put_chosen_files_into_use, save_copy_if_newer
+from agent.volumes.replication.reporting import has_caught_up_with_backup, may_be_last_copy, needs_new_report
+from agent.volumes.replication.sizes import ReplacedVolumeSizes
 from agent.volumes.replication.state import NEVER, ReplicationState
 from agent.volumes.store import SwarmHooks
 from tests.support.volumes.generations import CLOCK, COPIED_AT, OTHER, STANDALONE, Node, volume
@@ -39,7 +39,7 @@ async def test_a_copy_becomes_the_volume_and_older_contents_are_kept_aside(
 ) -> None:
     node.write("older")
     if had_a_primary_node:  # before feature level 5, so nothing has counted their writes
-        write_about(node.place.with_name(".data.about"), About(volume="data", volume_id="v1", generation=1))
+        write_metadata(node.place.with_name(".data.about"), VolumeMetadata(volume="data", volume_id="v1", generation=1))
     node.receive("copy")
     assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
     (aside,) = node.store.path("data").parent.glob("data.before-*")
@@ -80,7 +80,7 @@ async def test_a_copy_that_was_set_aside_on_a_full_disk_no_longer_counts(
     node.receive("copy")
     disk_fills(monkeypatch, 2)
     with pytest.raises(ResourceExhausted, match=r"the disk of .*/data is full"):
-        await protect_copy(node.store, volume(2, contents_at=timestamp(0.0)), About(generation=2), CLOCK)
+        await save_copy_if_newer(node.store, volume(2, contents_at=timestamp(0.0)), VolumeMetadata(generation=2), CLOCK)
     assert [note.read_text() for note in node.place.parent.glob("data.before-*/note")] == ["copy"]
     with pytest.raises(FailedPrecondition, match="no longer has its copy"):
         await node.activate(volume(3, contents_at=COPIED_AT))
@@ -113,7 +113,7 @@ async def test_a_container_never_begins_with_other_contents_than_expected(node: 
     with pytest.raises(FailedPrecondition, match="no longer has its copy"):
         await node.activate(volume(2, contents_at=COPIED_AT))
     with pytest.raises(FailedPrecondition, match="belongs to another node"):
-        await activate(node.store, volume(1), "n1", CLOCK)
+        await put_chosen_files_into_use(node.store, volume(1), "n1", CLOCK)
 
 
 def test_when_the_next_copy_is_due() -> None:
@@ -166,10 +166,10 @@ def test_the_last_copy_of_a_lost_primary_node_is_reported_at_once() -> None:
 def test_only_the_first_copy_after_a_backup_is_reported_at_once() -> None:
     before, first, second = (types.HeldVolume(contents_at=timestamp(at)) for at in (100.0, 160.0, 220.0))
     data = types.Volume()
-    assert not has_overtaken_backup(first, data, [before])
+    assert not has_caught_up_with_backup(first, data, [before])
     data.backup.contents_at.seconds = 130
-    assert has_overtaken_backup(first, data, [before])
-    assert not has_overtaken_backup(second, data, [first])
+    assert has_caught_up_with_backup(first, data, [before])
+    assert not has_caught_up_with_backup(second, data, [first])
 
 
 @pytest.mark.parametrize(
@@ -186,7 +186,7 @@ async def test_a_copy_without_a_version_that_was_passed_over_is_superseded_volum
     node: Node, went_on: types.Volume, kept: bool
 ) -> None:
     node.receive("copy")
-    await protect_copy(node.store, went_on, About(generation=went_on.home.generation), CLOCK)
+    await save_copy_if_newer(node.store, went_on, VolumeMetadata(generation=went_on.home.generation), CLOCK)
     assert [note.read_text() for note in node.place.parent.glob("data.before-*/note")] == ["copy"] * kept
     assert bool(node.store.copies.all_metadata()) != kept
 
@@ -219,7 +219,7 @@ async def test_files_without_a_note_are_the_volume_again(node: Node, has_empty_n
 DATA = types.VolumeSpec(name="data")
 
 
-async def in_use(node: Node) -> About:
+async def in_use(node: Node) -> VolumeMetadata:
     """A task writes to the volume on its first primary node. Returns the note of a copy that is made now."""
     await node.activate(volume(1))
     await node.store.provide("t1", DATA, None)
@@ -227,10 +227,10 @@ async def in_use(node: Node) -> About:
     return node.store.history.version_for_copy("data", in_use=True)
 
 
-def give_copy(node: Node, label: About) -> None:
+def give_copy(node: Node, label: VolumeMetadata) -> None:
     node.receive("copy")
     label.contents_at.CopyFrom(COPIED_AT)
-    write_about(node.store.copies.complete_directory("data").parent / "about", label)
+    write_metadata(node.store.copies.complete_directory("data").parent / "about", label)
 
 
 async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_path: Path) -> None:
@@ -238,11 +238,13 @@ async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_pa
     await in_use(primary_node)
     shutil.copytree(tmp_path / "home", tmp_path / "image")
     give_copy(keeper, primary_node.store.history.version_for_copy("data", in_use=True))
-    await protect_copy(keeper.store, volume(1), primary_node.store.history.version_for_copy("data", in_use=True), CLOCK)
+    await save_copy_if_newer(
+        keeper.store, volume(1), primary_node.store.history.version_for_copy("data", in_use=True), CLOCK
+    )
     returned = Node(tmp_path / "image")
     for _ in range(5):  # more rounds than the copy is ahead
         with pytest.raises(Conflict, match="has writes that the volume lacks"):
-            await protect_copy(keeper.store, volume(1), await in_use(returned), CLOCK)
+            await save_copy_if_newer(keeper.store, volume(1), await in_use(returned), CLOCK)
     assert keeper.store.copies.all_metadata() and not list(keeper.place.parent.glob("data.before-*"))
 
 
@@ -253,7 +255,7 @@ async def test_a_newer_copy_that_the_operator_passed_over_is_superseded_volume(t
     give_copy(keeper, primary_node.store.history.version_for_copy("data", in_use=True))
     returned, chosen = Node(tmp_path / "image"), volume(2, keeps_own=True)
     await returned.activate(chosen)
-    await protect_copy(keeper.store, chosen, returned.store.history.version_for_copy("data", in_use=False), CLOCK)
+    await save_copy_if_newer(keeper.store, chosen, returned.store.history.version_for_copy("data", in_use=False), CLOCK)
     assert [note.read_text() for note in keeper.place.parent.glob("data.before-*/note")] == ["copy"]
 
 
@@ -270,7 +272,7 @@ async def test_contents_that_the_volume_has_left_take_no_writes_until_they_are_c
     await in_use(node)
     node.store.swarm, moved = SwarmHooks("n2"), volume(2)
     moved.home.node_id = "n1"
-    note_successor(node.store, moved, "w1")
+    mark_as_replaced(node.store, moved, "w1")
     node.store.swarm = SwarmHooks("n2", epoch=lambda: 7)  # a snapshot from before the move is restored
     await node.activate(volume(1, filled=True))
     (left,) = node.store.version_reports()
@@ -343,7 +345,7 @@ async def test_replaced_contents_are_measured_once(node: Node) -> None:
     node.write("x" * 100_000)
     node.receive("copy")
     await node.activate(volume(2, contents_at=COPIED_AT))
-    sizes, used = ReplacedSizes(node.store), node.store.data_volumes()
+    sizes, used = ReplacedVolumeSizes(node.store), node.store.data_volumes()
     await sizes.measure(sizes.fill_in_known_sizes(used, node.store.version_reports()))
     assert not sizes.fill_in_known_sizes(used, node.store.version_reports())
     assert {each.name == "data": each.size_bytes // 100_000 for each in used} == {True: 0, False: 1}

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from agent.volumes.replication.comparison import pieces
-from agent.volumes.replication.comparison.pieces import PIECE_BYTES, Piece, Walk, read
+from agent.volumes.replication.comparison.pieces import PIECE_BYTES, Piece, PieceIterator, read_checksums
 
 NAMES = "a", "a.b", "a-", "ab", "b", "0", "é"  # some sort differently as names and as parts of a path
 SIZES = 0, 1, PIECE_BYTES - 1, PIECE_BYTES, 2 * PIECE_BYTES + 1
@@ -25,7 +25,7 @@ def fill(directory: Path, draw: random.Random, depth: int = 3) -> None:
                 fill(directory / name, draw, depth - 1)
 
 
-def rest_of(walk: Walk) -> list[Piece]:
+def rest_of(walk: PieceIterator) -> list[Piece]:
     return [piece for batch in iter(walk.next_batch, []) for piece in batch]
 
 
@@ -39,9 +39,9 @@ def test_a_walk_covers_all_bytes_and_continues_at_any_piece(
     fill(tmp_path, draw)
     files = [each for each in tmp_path.rglob("*") if each.is_file() and not each.is_symlink()]
 
-    everything = rest_of(Walk(tmp_path, Piece()))
+    everything = rest_of(PieceIterator(tmp_path, Piece()))
     assert len(set(everything)) == len(everything)
     assert {piece.path for piece in everything} == {bytes(each.relative_to(tmp_path)) for each in files}
-    assert sum(each.size for each in read(tmp_path, everything)) == sum(each.stat().st_size for each in files)
+    assert sum(each.size for each in read_checksums(tmp_path, everything)) == sum(each.stat().st_size for each in files)
     for index in draw.choices(range(len(everything)), k=10):
-        assert rest_of(Walk(tmp_path, everything[index])) == everything[index:]
+        assert rest_of(PieceIterator(tmp_path, everything[index])) == everything[index:]

@@ -21,8 +21,8 @@ from agent.services import volumes as service
 from agent.volumes.history import VersionHistory
 from agent.volumes.replication import backups, capture, room, rounds
 from agent.volumes.replication.freezing import Freezer
-from agent.volumes.replication.generations import activate
-from agent.volumes.replication.pacing import ScanPace
+from agent.volumes.replication.generations import put_chosen_files_into_use
+from agent.volumes.replication.pacing import ScanRateLimiter
 from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
 from agent.volumes.replication.sending import RoundSender
 from agent.volumes.store import SwarmHooks, VolumeStore
@@ -364,7 +364,7 @@ async def test_the_volumes_of_a_node_are_known_without_reading_their_files(tmp_p
     primaries = await primary_of(data, tmp_path)
     store = primaries.store
     assert not primaries.volumes_in_use_here() and not store.users("data")
-    await activate(store, data, "n2", primaries.clock)
+    await put_chosen_files_into_use(store, data, "n2", primaries.clock)
     store.record_use("t1", "data", writes=True)
     assert primaries.volumes_in_use_here() == [data] and store.users("data") == ["t1"]
     with (
@@ -379,7 +379,7 @@ async def test_the_volumes_of_a_node_are_known_without_reading_their_files(tmp_p
 
 @pytest.mark.virtual_time
 async def test_many_changes_of_many_volumes_share_their_passes() -> None:
-    pace, now = ScanPace(rate=100), asyncio.get_running_loop().time
+    pace, now = ScanRateLimiter(rate=100), asyncio.get_running_loop().time
     began = now()
     for _ in range(10):
         await pace.pause(50)

@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 from agent.host.layout import Directories
 from agent.volumes.replication import rounds, sets
 from agent.volumes.replication.primary import PrimaryVolumes
-from agent.volumes.replication.room import RoomReporter
+from agent.volumes.replication.room import DiskSpaceReporter
 from agent.volumes.replication.sending import MAX_HOLD_BACK
 from agent.volumes.store import SwarmHooks, VolumeStore
 from tests.support.agents.fakes import FakeRuntime
@@ -56,7 +56,7 @@ class Node:
         self.events.append(event)
         yield
 
-    async def copy_round(self, start, source, targets, quiesce, *_, **__) -> rounds.Round:
+    async def copy_round(self, start, source, targets, quiesce, *_, **__) -> rounds.RoundResult:
         trouble = self.trouble if start.volume == "files" else ""
         await asyncio.sleep(3 * MAX_HOLD_BACK if trouble == "slow" else 1 + BOTH.index(start.volume))
         if trouble == "fails":
@@ -65,10 +65,10 @@ class Node:
             async with quiesce():
                 pass
         if trouble == "does not fit":
-            return rounds.Round(0.0, 0.0, 0, {"n1": ResourceExhausted("the disk is full")})
+            return rounds.RoundResult(0.0, 0.0, 0, {"n1": ResourceExhausted("the disk is full")})
         if not start.set_round:
             self.completed.append([start.volume])
-        return rounds.Round(0.0, 0.0, 0)
+        return rounds.RoundResult(0.0, 0.0, 0)
 
     async def Complete(self, request, timeout: float) -> None:
         self.completed.append(sorted(request.volumes))
@@ -83,7 +83,7 @@ class Node:
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     node = Node(tmp_path)
     monkeypatch.setattr(rounds, "copy_round", node.copy_round)
-    monkeypatch.setattr(RoomReporter, "update", AsyncMock())  # it starts a process, which needs real time
+    monkeypatch.setattr(DiskSpaceReporter, "update", AsyncMock())  # it starts a process, which needs real time
     monkeypatch.setattr(sets, "NodeCopiesStub", lambda _: node)
     for name in BOTH:
         await node.store.create(types.VolumeSpec(name=name))

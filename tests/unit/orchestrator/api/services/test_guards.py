@@ -12,7 +12,7 @@ from swarm.specs.https.routes import show_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1.routes_pb2 import Route
 
-from orchestrator.core.queries.clone_guards import spec_with_served_routes
+from orchestrator.core.queries.clone_guards import spec_with_effective_routes
 from orchestrator.core.store import Update, copy_of, kinds
 from tests.support.cli.routed_services import Swarm, reaper, swarm
 from tests.support.docker_api.calls import SwarmClient
@@ -227,7 +227,7 @@ def test_a_clone_guards_what_production_guards(
         assert "everybody" not in said(swarm, f"stack deploy -d -c {files} {arguments}")
 
     def routes_of_clone() -> Sequence[Route]:
-        return spec_with_served_routes(swarm.served.api.snapshot, swarm.service("pr_web").spec).routes
+        return spec_with_effective_routes(swarm.served.api.snapshot, swarm.service("pr_web").spec).routes
 
     assert list(map(show_route, routes_of_clone())) == served
     guarded = [bool(guards_of(route)) for route in routes_of_clone()]

@@ -10,9 +10,9 @@ from swarm.specs.https.routes import parse_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.reaper import reap_versions
+from orchestrator.core.controllers.reaper import reap_secrets_and_configs
 from orchestrator.core.services.changes import create_service
-from orchestrator.core.services.rollbacks import restored_spec
+from orchestrator.core.services.rollbacks import spec_after_rollback
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.features.findings.routes.proxies import proxy_findings
 from tests.support.cli.routed_services import Swarm, swarm
@@ -101,7 +101,7 @@ def test_simultaneous_rollbacks_do_not_take_the_same_route(swarm: Swarm) -> None
         swarm.served.commit([Update(updating)])
     snapshot = swarm.served.api.snapshot
     for service in snapshot.services:
-        spec, problem = restored_spec(snapshot, service, snapshot.revisions[service.previous_revision_id])
+        spec, problem = spec_after_rollback(snapshot, service, snapshot.revisions[service.previous_revision_id])
         assert (spec.task.container.image, spec.image_ports, spec.routes) == ("web", [8080], service.spec.routes)
         assert "a.test" in problem
 
@@ -125,7 +125,7 @@ def test_routes_follow_and_hold_their_secrets(swarm: Swarm) -> None:
     newer = copy_of(swarm.served.api.snapshot.table(kinds.SECRET)[held])
     newer.id, newer.number = "newer", 2
     swarm.served.commit([Create(newer)])
-    (reaped,) = reap_versions(swarm.served.api.snapshot)
+    (reaped,) = reap_secrets_and_configs(swarm.served.api.snapshot)
     assert len(versions) == 2 and reaped.id not in {*versions, held}
 
 

@@ -13,12 +13,12 @@ from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.volumes.admission import why_node_lacks_task_data
-from orchestrator.core.volumes.copies import choose_copies
+from orchestrator.core.volumes.copies import choose_copy_nodes
 from orchestrator.core.volumes.slots import SlotNode, find_slot_node
-from orchestrator.core.volumes.waits import why_not_on_primary
-from orchestrator.features.findings.storage.remedies import remedy_commands
+from orchestrator.core.volumes.waits import why_cannot_start_on_primary
+from orchestrator.features.findings.storage.remedies import volume_recovery_commands
 from orchestrator.features.findings.storage.volumes import volume_findings
-from orchestrator.features.findings.storage.waits import advise
+from orchestrator.features.findings.storage.waits import advice_for_data_wait
 from tests.support.snapshots.volumes import apart, drain, node, service, task, volume, world
 
 
@@ -159,8 +159,8 @@ def test_a_copy_goes_to_a_node_that_can_run_the_tasks_as_soon_as_there_is_one() 
     db, data = service(), volume()
     db.spec.task.placement.constraints.append("node.id!=n2")
     del data.copies[1:]
-    assert choose_copies(world(node(1), node(2, copy_at=1900), db, data), data, 2000).nodes == ["n2"]
-    assert choose_copies(world(node(1), node(2, copy_at=1900), node(3), db, data), data, 2000).nodes == ["n2", "n3"]
+    assert choose_copy_nodes(world(node(1), node(2, copy_at=1900), db, data), data, 2000).nodes == ["n2"]
+    assert choose_copy_nodes(world(node(1), node(2, copy_at=1900), node(3), db, data), data, 2000).nodes == ["n2", "n3"]
 
 
 @pytest.mark.parametrize(("source", "names"), [("data", ("data", "data")), ("d{{.Task.Slot}}", ("d2", "d1"))])
@@ -223,7 +223,9 @@ def test_no_way_out_leads_to_a_node_that_constraints_forbid() -> None:
     pinned.spec.task.placement.constraints.append("node.id != n3")
     lost = node(1, down=True), node(3, copy_at=1060), pinned, volume()
     assert promote(world(*lost, node(2, copy_at=1000))) == "n2"
-    assert f"To accept that: {allow} && swarmctl volume promote data" in remedy_commands(world(*lost), volume())
+    assert f"To accept that: {allow} && swarmctl volume promote data" in volume_recovery_commands(
+        world(*lost), volume()
+    )
     with pytest.raises(FailedPrecondition, match=allow):
         promote(world(*lost))
     with pytest.raises(FailedPrecondition, match=allow):
@@ -284,7 +286,9 @@ def test_a_promotion_takes_the_set_along_if_no_volume_has_a_lease() -> None:
 def test_no_advice_continues_from_an_empty_volume() -> None:
     other = node(2)
     other.description.used_volumes.add(name="data", empty=True)
-    assert "continues from" not in remedy_commands(world(node(1, down=True), other, service(), volume()), volume())
+    assert "continues from" not in volume_recovery_commands(
+        world(node(1, down=True), other, service(), volume()), volume()
+    )
 
 
 def test_a_primary_that_no_longer_has_the_contents_is_lost() -> None:
@@ -352,8 +356,8 @@ def test_a_move_takes_the_volumes_of_linked_services_along() -> None:
 
 def advice_for(snapshot: Snapshot, volumes: list[types.Volume]) -> str:
     """Why a task cannot start on the primary node of these volumes, and what helps."""
-    remedy = why_not_on_primary(snapshot, task(1, ""), volumes).remedy
-    return f"{remedy.problem}; {advise(snapshot, task(1, ''), service().spec.task, remedy)}"
+    remedy = why_cannot_start_on_primary(snapshot, task(1, ""), volumes).remedy
+    return f"{remedy.problem}; {advice_for_data_wait(snapshot, task(1, ''), service().spec.task, remedy)}"
 
 
 def test_the_advice_brings_volumes_on_different_nodes_together() -> None:

@@ -9,7 +9,7 @@ import pytest
 from swarm.v1.types_pb2 import Task
 
 from orchestrator.core.controllers.error_rates import ErrorRate, p_value
-from orchestrator.core.controllers.judging import Trial, Windows, failure_reasons
+from orchestrator.core.controllers.judging import ErrorRateCheck, TimeWindows, error_rate_failures
 from tests.support.responses import Responses
 
 RUNS = 100
@@ -28,7 +28,7 @@ def alarms(
 ) -> int:
     """In how many runs a new task fails. The new tasks serve from 0 to 5 s. `rate` is the requests a second."""
     old_ids, new_ids = [f"old{n}" for n in range(old)], [f"new{n}" for n in range(new)]
-    trial = Trial(
+    trial = ErrorRateCheck(
         "s",
         "new",
         [Task(id=id_) for id_ in new_ids],
@@ -48,7 +48,7 @@ def alarms(
                 task = rng.choice(old_ids if at < 0 else [*new_ids, *(old_ids if old_serve else ())])
                 responses.add(second, front or task, front or task[:3], failed=fails(rng, at, task))
         found += bool(
-            failure_reasons(trial, Windows(*(responses.last(seconds, 5) for seconds in astuple(trial.windows))))
+            error_rate_failures(trial, TimeWindows(*(responses.last(seconds, 5) for seconds in astuple(trial.windows))))
         )
     return found
 

@@ -2,7 +2,7 @@
 
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.mesh import keep_mesh
+from orchestrator.core.controllers.mesh import maintain_mesh
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.core.store.events import events_of
 from orchestrator.core.store.snapshot import apply_changes
@@ -30,8 +30,8 @@ def swarm(*nodes: types.Node, mtu: int = 0, relay: str = "", wanted_mtu: int = 0
 
 
 def kept(snapshot: Snapshot) -> types.Mesh:
-    after = snapshot.with_changes(keep_mesh(snapshot, 0.0).changes)
-    assert after.cluster is not None and not keep_mesh(after, 0.0).changes
+    after = snapshot.with_changes(maintain_mesh(snapshot, 0.0).changes)
+    assert after.cluster is not None and not maintain_mesh(after, 0.0).changes
     return after.cluster.mesh
 
 

@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.lists import list_tasks
 from orchestrator.api.progress import shown_progress
-from orchestrator.core.controllers.progress import TaskCounts, measure
+from orchestrator.core.controllers.progress import TaskCounter, measure_rollout
 from orchestrator.core.store import Create
 from tests.support.snapshots.progress import FAILED, NOW, SHUTDOWN, measured, node, service, snapshot, task
 
@@ -33,7 +33,7 @@ def has_converged(subject: types.Service, *objects: types.Task | types.Node) -> 
 def test_all_slots_running_is_converged() -> None:
     found = measured(service(), task(1), task(2))
     assert (found.outcome, found.message) == (control.OUTCOME_CONVERGED, "service web converged")
-    assert TaskCounts(snapshot(service(), task(1), task(2))).of(service())[:3] == (2, 2, 2)
+    assert TaskCounter(snapshot(service(), task(1), task(2))).of(service())[:3] == (2, 2, 2)
 
 
 @pytest.mark.parametrize(("port", "is_named"), [(8080, True), (8000, False)])
@@ -100,7 +100,7 @@ def test_a_service_that_waits_for_a_failed_one_says_why_that_failed() -> None:
     proxy = types.Service(id="p", revision_id="r2", waiting=True)
     proxy.spec.name = "proxy"
     proxy.spec.depends_on.add(service="web", condition=types.DEPENDENCY_CONDITION_HEALTHY)
-    found = measure(snapshot(web, task(1, FAILED, failures=4), proxy), proxy, types.UpdateStatus(), NOW)
+    found = measure_rollout(snapshot(web, task(1, FAILED, failures=4), proxy), proxy, types.UpdateStatus(), NOW)
     assert found.message.startswith(
         "service proxy waits because service web did not converge: task web.1 ended (exit code 3)"
     )
@@ -206,7 +206,7 @@ def test_a_global_service_wants_a_task_on_each_node_that_qualifies() -> None:
         node("n9"),
     ]
     first, second, lost = task(0, node="n1"), task(0, node="n2"), task(0, node="n4")
-    assert TaskCounts(snapshot(subject, *nodes, first)).of(subject).desired == 2
+    assert TaskCounter(snapshot(subject, *nodes, first)).of(subject).desired == 2
     assert not has_converged(subject, *nodes, first)
     assert not has_converged(subject, *nodes)
     assert has_converged(subject, *nodes, first, second, lost)
@@ -217,14 +217,14 @@ def test_a_paused_node_counts_for_a_global_service_while_it_has_a_task() -> None
     before = snapshot(subject, node("n1"), node("n2", availability=types.AVAILABILITY_PAUSE))
     with_task = before.with_changes([Create(task(0, node="n2"))])
     with_node = with_task.with_changes([Create(node("n3"))])
-    assert [TaskCounts(each).of(subject).desired for each in (before, with_task, with_node)] == [1, 2, 3]
+    assert [TaskCounter(each).of(subject).desired for each in (before, with_task, with_node)] == [1, 2, 3]
 
 
 def test_tasks_of_a_lost_node_are_not_counted_as_running() -> None:
     tasks = [task(0, node="n1"), task(0, node="n2")]
     lost = node("n2", state=types.NODE_STATE_DOWN)
-    assert TaskCounts(snapshot(everywhere(), node("n1"), lost, *tasks)).of(everywhere())[:3] == (1, 1, 1)
-    assert TaskCounts(snapshot(everywhere(), node("n1"), node("n2"), *tasks)).of(everywhere())[:3] == (2, 2, 2)
+    assert TaskCounter(snapshot(everywhere(), node("n1"), lost, *tasks)).of(everywhere())[:3] == (1, 1, 1)
+    assert TaskCounter(snapshot(everywhere(), node("n1"), node("n2"), *tasks)).of(everywhere())[:3] == (2, 2, 2)
 
 
 def test_a_task_of_another_revision_with_the_same_words_is_current() -> None:
@@ -232,7 +232,7 @@ def test_a_task_of_another_revision_with_the_same_words_is_current() -> None:
     subject = service(1)
     same = types.ServiceRevision(id="r0", service_id="s", number=3, spec=subject.spec)
     state = snapshot(subject, task(1, revision="r0")).with_changes([Create(same)])
-    assert measure(state, subject, types.UpdateStatus(), NOW).outcome == control.OUTCOME_CONVERGED
+    assert measure_rollout(state, subject, types.UpdateStatus(), NOW).outcome == control.OUTCOME_CONVERGED
 
 
 def shown(subject: types.Service, tasks: Sequence[types.Task]) -> control.ServiceProgress:

@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.losses import ReplacementBudget
-from orchestrator.core.queries.restarts import backoff, failures_in_a_row, restart_at
+from orchestrator.core.queries.restarts import failures_in_a_row, restart_at, restart_backoff_seconds
 from orchestrator.core.store import Create, Snapshot
 
 END = 1_000
@@ -48,7 +48,7 @@ def ended(
     ("failures", "seconds"), [(0, 0), (1, 0), (2, 1), (3, 2), (4, 4), (7, 32), (8, 60), (9, 60), (10_000, 60)]
 )
 def test_the_backoff_doubles_to_a_minute(failures: int, seconds: float) -> None:
-    assert backoff(failures) == seconds
+    assert restart_backoff_seconds(failures) == seconds
 
 
 def test_a_task_that_ran_for_long_resets_the_backoff() -> None:

@@ -5,13 +5,13 @@ import pytest
 from orchestrator.core.dispatcher.liveness import (
     RECONNECT_GRACE,
     SLOW_FACTOR,
+    HeartbeatDeadlines,
     LeaderContact,
-    Liveness,
     heartbeat_period,
 )
 
 
-def run(liveness: Liveness, since: float, until: float) -> list[tuple[float, str]]:
+def run(liveness: HeartbeatDeadlines, since: float, until: float) -> list[tuple[float, str]]:
     """Judges four times a second; who was called down, and when."""
     found = []
     ticks = int((until - since) * 4)
@@ -30,33 +30,33 @@ def test_all_nodes_together_beat_at_most_200_times_a_second(nodes: int, configur
 
 
 def test_a_silent_node_is_down_after_three_periods_and_named_once() -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     liveness.record_heartbeat("n1", 10.0)
     assert run(liveness, 10.0, 20.0) == [(13.0, "n1")]
 
 
 def test_a_beating_node_stays_up() -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     for second in range(20):
         liveness.record_heartbeat("n1", float(second))
         assert run(liveness, second, second + 1) == []
 
 
 def test_a_new_leader_grants_an_allowance_and_time_to_find_another_manager() -> None:
-    liveness = Liveness(1.0, 100.0)
+    liveness = HeartbeatDeadlines(1.0, 100.0)
     liveness.set_first_deadlines(["n1", "n2"])
     liveness.record_heartbeat("n2", 107.0)
     assert run(liveness, 100.0, 108.5) == [(108.0, "n1")]
 
 
 def test_the_node_of_the_leader_before_gets_no_grace() -> None:
-    liveness = Liveness(1.0, 100.0)
+    liveness = HeartbeatDeadlines(1.0, 100.0)
     liveness.set_first_deadlines(["old", "n1"], suspects={"old"})
     assert run(liveness, 100.0, 104.0) == [(103.0, "old")]
 
 
 def test_nodes_of_a_lost_manager_may_find_another_one_first() -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     for node_id in ("n1", "n2", "m2"):
         liveness.record_heartbeat(node_id, 10.0, via="m2")
     assert run(liveness, 10.0, 11.0) == []
@@ -69,7 +69,7 @@ def test_nodes_of_a_lost_manager_may_find_another_one_first() -> None:
 
 
 def test_a_manager_that_is_lost_again_and_again_does_not_keep_its_silent_nodes_alive() -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     for node_id in ("silent", "beating"):
         liveness.record_heartbeat(node_id, 10.0, via="m2")
     found = []
@@ -81,7 +81,7 @@ def test_a_manager_that_is_lost_again_and_again_does_not_keep_its_silent_nodes_a
 
 
 def test_time_in_which_the_judge_did_not_run_is_nobodys_silence() -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     liveness.record_heartbeat("n1", 10.0)
     assert liveness.take_expired_nodes(10.1) == []
     assert liveness.take_expired_nodes(60.0) == []  # stopped for 50 s: the node may have beaten all the while
@@ -89,14 +89,14 @@ def test_time_in_which_the_judge_did_not_run_is_nobodys_silence() -> None:
 
 
 def test_a_longer_period_marks_no_node_down_by_the_old_one() -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     liveness.record_heartbeat("n1", 10.0)
     liveness.change_period(4.0, 12.5)
     assert run(liveness, 12.5, 24.0) == []
 
 
 def test_a_forgotten_node_is_not_judged() -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     liveness.record_heartbeat("n1", 10.0)
     liveness.forget_node("n1")
     assert run(liveness, 10.0, 20.0) == []
@@ -119,7 +119,7 @@ def test_a_follower_that_did_not_run_could_not_have_heard_its_leader() -> None:
 
 
 def test_a_silent_node_whose_agent_lives_gets_more_time_but_not_forever() -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     for node_id in ("slow", "dead"):
         liveness.record_heartbeat(node_id, 10.0)
     assert liveness.late_nodes(11.0) == []
@@ -130,7 +130,7 @@ def test_a_silent_node_whose_agent_lives_gets_more_time_but_not_forever() -> Non
 
 
 def test_a_refused_agent_gets_no_more_time_until_it_is_heard_again() -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     for node_id in ("old", "upgraded"):
         liveness.record_heartbeat(node_id, 10.0)
         liveness.record_refused_session(node_id)
@@ -141,14 +141,14 @@ def test_a_refused_agent_gets_no_more_time_until_it_is_heard_again() -> None:
 
 @pytest.mark.parametrize(("silent", "times"), [(2, [13.0, 13.25]), (4, [13.75] * 4)])
 def test_nodes_are_down_together_if_almost_all_fall_silent(silent: int, times: list[float]) -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     for number in range(5):
         liveness.record_heartbeat(f"n{number}", 10 + number / 4 if number < silent else 20.0)
     assert [at for at, _ in run(liveness, 10.0, 15.0)] == times
 
 
 def test_the_checks_rest_only_while_a_probe_could_still_end_in_time() -> None:
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     liveness.record_heartbeat("n1", 10.1)
     assert liveness.take_expired_nodes(11.0) == [] and liveness.skip_checks_until(12.0)
     assert liveness.take_expired_nodes(12.0) == [] and not liveness.skip_checks_until(13.0)
@@ -156,7 +156,7 @@ def test_the_checks_rest_only_while_a_probe_could_still_end_in_time() -> None:
 
 
 def test_the_checks_do_not_rest_after_a_connection_has_broken() -> None:
-    liveness = Liveness(15.0, 0.0)
+    liveness = HeartbeatDeadlines(15.0, 0.0)
     liveness.record_heartbeat("n1", 10.0)
     assert liveness.skip_checks_until(11.0)
     liveness.record_disconnect("n1", 10.5)

@@ -16,7 +16,7 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
 from orchestrator.core.dispatcher import session_service
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
-from orchestrator.core.dispatcher.leader.fitness import Fitness
+from orchestrator.core.dispatcher.leader.fitness import UnfitNodeDetector
 from orchestrator.core.dispatcher.leader.watermark import SILENT_TICKS, AcknowledgementTable
 from orchestrator.core.dispatcher.session_service import NodeRates
 from orchestrator.core.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
@@ -209,7 +209,9 @@ async def test_a_silent_node_is_down_and_one_that_comes_back_is_ready() -> None:
 
 
 async def test_a_change_of_one_node_does_not_read_all_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Fitness, "judge_nodes", lambda *_: {})  # it reads them by the clock, however many have changed
+    monkeypatch.setattr(
+        UnfitNodeDetector, "judge_nodes", lambda *_: {}
+    )  # it reads them by the clock, however many have changed
     world = await initialized()
     async with (
         swarm_of(world.store, "m1") as swarm,

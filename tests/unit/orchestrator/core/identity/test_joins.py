@@ -8,9 +8,9 @@ from swarm.v1.enrolment_pb2 import JoinRequest
 
 from orchestrator.api.forwarding.channels import agent_address
 from orchestrator.core.allocator import Rotation, step
-from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
+from orchestrator.core.dispatcher.leader.nodes import PendingNodeChanges, Ready
 from orchestrator.core.identity.joins import check_join
-from orchestrator.core.identity.membership import check_move, join_changes
+from orchestrator.core.identity.membership import check_node_may_change_address, join_changes
 from orchestrator.core.objects.networks import create_network
 from orchestrator.core.store import Snapshot
 from tests.support.managers.certificates import MANAGER, WORKER
@@ -40,7 +40,7 @@ def joined(snapshot: Snapshot, node_id: str, address: str = HOME, **options: obj
 
 
 def described(snapshot: Snapshot, node_id: str, **fields: object) -> Snapshot:
-    intents = NodeIntents()
+    intents = PendingNodeChanges()
     intents.put(node_id, Ready("boot", types.NodeDescription(hostname=node_id, engine_version="1", **fields)))
     return snapshot.with_changes(intents.changes(snapshot, 0.0))
 
@@ -48,7 +48,7 @@ def described(snapshot: Snapshot, node_id: str, **fields: object) -> Snapshot:
 def test_nodes_behind_nat_have_their_address_in_the_mesh_whatever_they_report() -> None:
     snapshot = joined(joined(swarm(), "a", behind_nat=True), "b", behind_nat=True)
     assert [snapshot.nodes[each].description.address for each in "ab"] == ["240.0.0.2", "240.0.0.3"]
-    check_move(snapshot, "a", "192.0.2.1", "203.0.113.9")
+    check_node_may_change_address(snapshot, "a", "192.0.2.1", "203.0.113.9")
     reported = described(snapshot, "a", address="192.0.2.1", data_path_address="192.0.2.1").nodes["a"].description
     assert (reported.address, reported.data_path_address) == ("240.0.0.2", "")
 

@@ -6,14 +6,14 @@ from swarm.identity.peers import ANONYMOUS_PEER, JOINING_GRACE, LOCAL_PEER, Peer
 from swarm.v1 import types_pb2
 
 from orchestrator.core.identity.membership import (
-    check_move,
+    check_node_may_change_address,
     check_reachable,
     manager_addresses,
     new_node,
     split_advertised,
     with_role,
 )
-from orchestrator.core.identity.revocation import check_history, is_demoted, is_revoked, revoke
+from orchestrator.core.identity.revocation import check_not_removed_by_recovery, is_demoted, is_revoked, revoke
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from tests.support.managers.certificates import MANAGER, WORKER
 from tests.support.managers.enrolment import NOW, beginning
@@ -131,9 +131,9 @@ def test_only_a_node_left_behind_by_a_recovery_gets_the_epoch(snapshot: Snapshot
     revoke(cluster, "w9", NOW)
     cut = snapshot.with_changes([Update(cluster)])
     with pytest.raises(HistoryCut, match=r"without manager m8 \(epoch 7\).*swarm leave --force"):
-        check_history(cut, peer("m8", Role.MANAGER))
+        check_not_removed_by_recovery(cut, peer("m8", Role.MANAGER))
     for other in (peer("w9"), peer("m1", Role.MANAGER), LOCAL_PEER, ANONYMOUS_PEER):
-        check_history(cut, other)
+        check_not_removed_by_recovery(cut, other)
 
 
 def test_a_demoted_manager_is_still_a_member_but_no_manager(snapshot: Snapshot) -> None:
@@ -182,17 +182,21 @@ def test_a_node_moves_to_its_own_addresses_only(snapshot: Snapshot) -> None:
     """Any worker could claim a manager's address, or one inside an overlay."""
     worker = new_node(node_id="w1", number=2, role=WORKER, hostname="w1", address="10.1.0.2", availability=0)
     snapshot = snapshot.with_changes([Create(worker)])
-    check_move(snapshot, "w1", "10.1.0.2", "10.9.0.9")  # it stays, and calls through another interface
-    check_move(snapshot, "w1", "", "10.1.0.2")
-    check_move(snapshot, "w1", "10.1.0.3", "10.1.0.2")  # a free one
-    check_move(snapshot, "w1", "10.1.0.1", "10.1.0.1")  # the other's old one: two hosts swapped theirs
+    check_node_may_change_address(
+        snapshot, "w1", "10.1.0.2", "10.9.0.9"
+    )  # it stays, and calls through another interface
+    check_node_may_change_address(snapshot, "w1", "", "10.1.0.2")
+    check_node_may_change_address(snapshot, "w1", "10.1.0.3", "10.1.0.2")  # a free one
+    check_node_may_change_address(
+        snapshot, "w1", "10.1.0.1", "10.1.0.1"
+    )  # the other's old one: two hosts swapped theirs
     with pytest.raises(FailedPrecondition, match=r'cannot move to 10.1.0.1: node "host1" \(m1\) has that address'):
-        check_move(snapshot, "w1", "10.1.0.1", "10.1.0.2")
+        check_node_may_change_address(snapshot, "w1", "10.1.0.1", "10.1.0.2")
     with pytest.raises(InvalidArgument, match="at which no other host reaches it"):
-        check_move(snapshot, "w1", "127.0.0.1", "10.1.0.2")
+        check_node_may_change_address(snapshot, "w1", "127.0.0.1", "10.1.0.2")
     inside = types_pb2.Network(id="n", spec=types_pb2.NetworkSpec(name="mine"), subnet="10.8.0.0/24")
     with pytest.raises(FailedPrecondition, match='the subnet of network "mine"'):
-        check_move(snapshot.with_changes([Create(inside)]), "w1", "10.8.0.7", "10.8.0.7")
+        check_node_may_change_address(snapshot.with_changes([Create(inside)]), "w1", "10.8.0.7", "10.8.0.7")
 
 
 def test_a_join_does_not_scan_the_nodes(snapshot: Snapshot, monkeypatch: pytest.MonkeyPatch) -> None:

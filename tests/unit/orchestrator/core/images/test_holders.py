@@ -204,8 +204,8 @@ def test_in_a_large_swarm_the_work_depends_on_the_images_of_the_lost_node(monkey
     second = Counter(node for image in catalog.table(swarm.snapshot) for node in swarm.holders(image.id)[1:])
     assert len(second) == 100, "the copies are spread"
     looked_at: list[types.Node | None] = []
-    can_hold = holders.can_hold
-    monkeypatch.setattr(holders, "can_hold", lambda node: looked_at.append(node) or can_hold(node))  # type: ignore[func-returns-value]
+    can_hold = holders.can_hold_images
+    monkeypatch.setattr(holders, "can_hold_images", lambda node: looked_at.append(node) or can_hold(node))  # type: ignore[func-returns-value]
     swarm.set_ready("n2999", False)
     swarm.decide()
     assert len(looked_at) <= 2
@@ -331,7 +331,7 @@ def test_a_delayed_cleanup_lets_no_deployment_reach_the_limits_of_the_store(monk
 def test_a_deployed_image_with_several_platforms_becomes_expendable() -> None:
     swarm = Swarm("a", "b")
     swarm.disks["a"], swarm.disks["b"] = {image_id("amd")}, {image_id("arm")}
-    image = publishing.image_of([variant("amd", "a"), variant("arm", "b", "arm64")])
+    image = publishing.image_from_variants([variant("amd", "a"), variant("arm", "b", "arm64")])
     swarm.commit(publishing.publish_build(swarm.snapshot, image, ["shop:1"], "inputs", swarm.now))
     swarm.settle(DEPLOY_TIMEOUT + 1)
     assert expendable(swarm) == ["shop:1"]

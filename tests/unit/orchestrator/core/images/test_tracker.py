@@ -7,16 +7,16 @@ from swarm.v1.image_peers_pb2 import AuthorizeTransferRequest, PermitImagesReque
 from swarm.v1.image_peers_pb2 import LocateImageRequest as Request
 
 from orchestrator.api.images.tracker import PERMIT_VALIDITY, TrackerService
-from orchestrator.core.images.tracker import MAX_PULLS, OVERDUE, RETENTION, Advice, Key, Tracker
+from orchestrator.core.images.tracker import MAX_PULLS, OVERDUE, RETENTION, ImageKey, SourceAdvice, Tracker
 from orchestrator.core.images.tracker_rights import likely_holders, may_fetch_image
 from tests.support.clock import ManualClock
 from tests.support.image_world import World
 
 ONE, TWO, OUTSIDE = (f"sha256:{digit * 64}" for digit in "123")
-KEY = Key(ONE, "amd64")
+KEY = ImageKey(ONE, "amd64")
 
 
-def ask(tracker: Tracker, node: str, now: float, key: Key = KEY, **state) -> Advice:
+def ask(tracker: Tracker, node: str, now: float, key: ImageKey = KEY, **state) -> SourceAdvice:
     return tracker.advise(key, node, Request(**state), now, period=2.0, own=False)
 
 
@@ -43,7 +43,7 @@ def test_a_long_download_gets_company_less_and_less_often():
 
 
 def test_one_node_cannot_take_all_uploads_of_a_holder():
-    tracker, keys = Tracker(lambda _: True), [Key(str(number), "") for number in range(4)]
+    tracker, keys = Tracker(lambda _: True), [ImageKey(str(number), "") for number in range(4)]
     for key in keys:
         tracker.add_holders(key, ["holder"], 0)
     assert [ask(tracker, "greedy", 0, key).peer_id for key in keys] == ["holder", "holder", "", ""]
@@ -54,7 +54,7 @@ def test_a_holder_is_free_while_its_receivers_unpack():
     tracker = Tracker(lambda _: True)
     tracker.add_holders(KEY, ["holder"], 0)
     assert [ask(tracker, node, 0).peer_id for node in "abcd"] == ["holder", "holder", "holder", ""]
-    assert ask(tracker, "a", 1, peer_id="holder", unpacking=True) == Advice()
+    assert ask(tracker, "a", 1, peer_id="holder", unpacking=True) == SourceAdvice()
     assert ask(tracker, "d", 1).peer_id == "holder"
 
 
@@ -63,7 +63,7 @@ def test_holders_are_forgotten_when_nobody_asks():
     tracker.add_holders(KEY, ["holder"], 0)
     assert ask(tracker, "a", 0).peer_id == "holder"
     tracker.forget_unused(RETENTION + 1)
-    assert ask(tracker, "b", RETENTION + 1) == Advice(pull=True)
+    assert ask(tracker, "b", RETENTION + 1) == SourceAdvice(pull=True)
 
 
 @pytest.mark.parametrize(

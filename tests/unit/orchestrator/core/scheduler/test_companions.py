@@ -8,7 +8,7 @@ from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release
 
-from orchestrator.core.services.splits import split_warnings
+from orchestrator.core.services.splits import split_volume_warnings
 from orchestrator.core.store import Create
 from orchestrator.manager.migration.roles import migrate_roles
 from tests.support.managers.stored_objects import snapshot
@@ -90,7 +90,7 @@ def test_a_service_that_its_release_has_not_written_yet_links_the_others() -> No
 def test_linking_services_whose_data_is_on_two_nodes_is_a_warning(second: str) -> None:
     job, web, front = mounting("job", "static"), mounting("app", "media"), mounting("front", "static", "media")
     state = snapshot(*NODES, *services(job, web, front), has_run(job, "n1"), has_run(web, second))
-    warnings = list(split_warnings(state, [state.services["front"]]))
+    warnings = list(split_volume_warnings(state, [state.services["front"]]))
     assert ("(app on host-n2, job on host-n1)" in "".join(warnings)) == (second == "n2") == bool(warnings)
 
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.scheduler.spread import Spread
+from orchestrator.core.scheduler.spread import TaskSpread
 from tests.support.effort import at_most_lines
 from tests.support.snapshots import volumes as make
 
@@ -26,8 +26,8 @@ def nodes(*places: str) -> list[types.Node]:
 def test_each_task_that_goes_is_the_most_crowded_of_the_rest(node_ids: list[str]) -> None:
     snapshot = make.world(*nodes("ax", "ax", "ay", "bx", "by", ""))
     left = dict(enumerate(node_ids))
-    for index in Spread(snapshot, PREFERENCES, node_ids).most_crowded_first():
-        spread = Spread(snapshot, PREFERENCES, left.values())
+    for index in TaskSpread(snapshot, PREFERENCES, node_ids).most_crowded_first():
+        spread = TaskSpread(snapshot, PREFERENCES, left.values())
         assert index == max(left, key=lambda each: (spread.crowding(snapshot.nodes[left[each]]), each))
         del left[index]
     assert not left
@@ -37,7 +37,7 @@ def test_the_work_for_each_task_does_not_grow_with_the_service() -> None:
     snapshot = make.world(*nodes(*["ax", "ay", "bx"] * 100))
     node_ids = list(snapshot.nodes.ids()) * 10
     with at_most_lines(30 * len(node_ids)):
-        assert len(Spread(snapshot, PREFERENCES, node_ids).most_crowded_first()) == 3000
+        assert len(TaskSpread(snapshot, PREFERENCES, node_ids).most_crowded_first()) == 3000
 
 
 def targets(places: list[str], replicas: list[str], *, source: str = "data-{{.Task.Slot}}") -> Counter[str]:

@@ -7,9 +7,13 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import DATABASE_LABEL, STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.services.databases import is_other_version, last_writing_revision, may_have_written
+from orchestrator.core.services.databases import (
+    last_writing_revision,
+    may_have_changed_data,
+    runs_other_version_on_same_data,
+)
 from orchestrator.core.store import Create, Snapshot, copy_of
-from orchestrator.core.volumes.single_writers import check_regained_volumes
+from orchestrator.core.volumes.single_writers import check_volumes_not_taken_over
 from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.stacks.model import Stack
 from tests.support.snapshots.volumes import service, world
@@ -28,9 +32,9 @@ def version(image: str, *args: str) -> types.ServiceSpec:
 
 
 def test_another_image_or_command_is_another_version() -> None:
-    assert not is_other_version(version("db:1"), version("db:1"))
-    assert is_other_version(version("db:1"), version("db:2"))
-    assert is_other_version(version("db:1"), version("db:1", "--convert"))
+    assert not runs_other_version_on_same_data(version("db:1"), version("db:1"))
+    assert runs_other_version_on_same_data(version("db:1"), version("db:2"))
+    assert runs_other_version_on_same_data(version("db:1"), version("db:1", "--convert"))
 
 
 @pytest.mark.parametrize(
@@ -45,7 +49,7 @@ def test_another_image_or_command_is_another_version() -> None:
     ],
 )
 def test_whether_a_task_that_never_reported_running_may_have_written(status: dict[str, Any], expected: bool) -> None:
-    assert may_have_written(types.Task(desired_state=types.TASK_STATE_RUNNING, status=status)) == expected
+    assert may_have_changed_data(types.Task(desired_state=types.TASK_STATE_RUNNING, status=status)) == expected
 
 
 @pytest.mark.parametrize(
@@ -83,6 +87,6 @@ def test_an_application_leaves_data_if_no_service_mounts_its_volume_any_more(opt
 def test_a_job_that_uses_the_volume_prevents_no_rollback() -> None:
     db, other = service(volume=""), service("export")
     with pytest.raises(FailedPrecondition, match="handed the volume"):
-        check_regained_volumes(world(db, copy_of(other)), db, service().spec)
+        check_volumes_not_taken_over(world(db, copy_of(other)), db, service().spec)
     other.spec.mode.replicated_job.SetInParent()
-    check_regained_volumes(world(db, other), db, service().spec)
+    check_volumes_not_taken_over(world(db, other), db, service().spec)

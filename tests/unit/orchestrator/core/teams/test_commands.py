@@ -13,7 +13,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.usage import read_history
 from orchestrator.core.store import Create, Update, copy_of, kinds
-from orchestrator.core.teams.sight import is_hidden_from
+from orchestrator.core.teams.visibility import is_hidden_from
 from orchestrator.features.delivery.releases.progression import advance
 from tests.support.cli.teams import Swarm, swarm
 from tests.support.managers.api import DIGEST

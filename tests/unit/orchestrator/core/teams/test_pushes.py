@@ -15,8 +15,8 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.core.store import Create, Snapshot, Store, kinds
 from orchestrator.core.teams.admission import check_spec
-from orchestrator.core.teams.pushes import foreign_uses
-from orchestrator.core.teams.sources import check_published, limit_build_request
+from orchestrator.core.teams.pushes import uses_needing_approval
+from orchestrator.core.teams.sources import check_published_image_names, limit_build_request
 from orchestrator.features.delivery.releases import recipes
 
 PUSH = Peer("git:blog", Role.USER, "c", session="d", followed_stack="blog")
@@ -60,7 +60,7 @@ def swarm(*running: types.ServiceSpec, allowed: tuple[str, ...] = (), more: tupl
 
 
 def waits_for(snapshot: Snapshot, spec: types.ServiceSpec, *more: tuple[str, Any]) -> list[str]:
-    return foreign_uses(snapshot, "blog", [("service", spec), *more])
+    return uses_needing_approval(snapshot, "blog", [("service", spec), *more])
 
 
 BACKED_UP = {"spec": {"backups": {"secret": "bank_key"}}}
@@ -141,7 +141,7 @@ def test_a_build_replaces_no_image_of_others(tag: str) -> None:
     with pytest.raises(PermissionDenied, match=r"may not replace .* source update blog --allow image="):
         build(swarm(service()), tag)
     with pytest.raises(PermissionDenied, match="may not replace"):
-        check_published(swarm(service()), PUSH, [tag])
+        check_published_image_names(swarm(service()), PUSH, [tag])
 
 
 def test_a_build_may_have_own_names_free_ones_and_those_that_its_stack_runs() -> None:
@@ -187,6 +187,8 @@ def test_a_member_keeps_the_images_that_the_team_runs_and_the_shared_bases() -> 
 
 def test_a_built_image_belongs_to_the_owner_of_its_stack() -> None:
     stack = Stack(id="built", spec={"name": "shop"})
-    recipes.record_recipes(swarm(), stack, {APP: "recipe"}, [service("shop", image="app", image_digest=APP), service()])
+    recipes.record_build_inputs(
+        swarm(), stack, {APP: "recipe"}, [service("shop", image="app", image_digest=APP), service()]
+    )
     assert stack.built == ["docker.io/library/app"]
     deploy_as_member(swarm(more=(stack,)), "app", APP)

@@ -18,8 +18,8 @@ from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 from orchestrator.core.images import catalog
 from orchestrator.core.services.gate import check_transaction
 from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, kinds
-from orchestrator.core.teams.admission import check_opening, check_spec
-from orchestrator.core.teams.builds import admitted_request
+from orchestrator.core.teams.admission import check_may_enter_task, check_spec
+from orchestrator.core.teams.builds import check_and_limit_request
 from orchestrator.core.teams.images import image_rights
 from orchestrator.core.teams.settings import check_settings, listed_fields
 from tests.support.managers.api import Api, web
@@ -142,7 +142,7 @@ def test_a_sidecar_needs_the_right_to_the_networks_of_its_partner(network: str, 
 def test_members_enter_tasks_without_privileges() -> None:
     def enter(**what: Any) -> None:
         snapshot = state().with_changes([Create(types.ServiceRevision(id="r2", spec=spec))])
-        check_opening(snapshot, {"shop"}, types.Task(service_name="shop-web", revision_id="r2"), Opening(**what))
+        check_may_enter_task(snapshot, {"shop"}, types.Task(service_name="shop-web", revision_id="r2"), Opening(**what))
 
     spec = web("shop-web")
     enter(exec={"user": "root"})
@@ -182,7 +182,7 @@ def test_a_digest_in_a_spec_closes_no_image() -> None:
 
 def build(team: str, **options: Any) -> BuildOptions:
     request = BuildInput(options=options).SerializeToString()
-    return BuildInput.FromString(admitted_request(state(), {team}, NODE, "Solve", request)).options
+    return BuildInput.FromString(check_and_limit_request(state(), {team}, NODE, "Solve", request)).options
 
 
 def test_the_builds_of_teams_share_no_cache() -> None:
@@ -209,13 +209,13 @@ def test_refused_builds(options: dict[str, Any]) -> None:
 def test_the_image_of_another_team_gets_no_new_name(source: str) -> None:
     request = TagImageRequest(source=source, target="shop/web").SerializeToString()
     with pytest.raises(PermissionDenied):
-        admitted_request(state(), {"shop"}, NODE, "Tag", request)
+        check_and_limit_request(state(), {"shop"}, NODE, "Tag", request)
 
 
 def test_the_image_of_another_team_is_not_removed_under_an_own_name() -> None:
     request = RemoveImageRequest(reference=f"shop/web@{OF_BLOG}").SerializeToString()
     with pytest.raises(PermissionDenied, match="by its digest"):
-        admitted_request(state(), {"shop"}, NODE, "Remove", request)
+        check_and_limit_request(state(), {"shop"}, NODE, "Remove", request)
 
 
 @pytest.mark.parametrize(
@@ -229,7 +229,7 @@ def test_the_image_of_another_team_is_not_removed_under_an_own_name() -> None:
 )
 def test_a_node_gets_the_rights_from_the_manager(method: str, sent: Any) -> None:
     sent.rights.sender, sent.rights.names["docker.io/blog/web"] = "t2", True
-    rights = sent.FromString(admitted_request(state(), {"shop"}, NODE, method, sent.SerializeToString())).rights
+    rights = sent.FromString(check_and_limit_request(state(), {"shop"}, NODE, method, sent.SerializeToString())).rights
     assert rights.sender == "t1" and not may_use_name(rights, "blog/web")
 
 
@@ -237,8 +237,8 @@ def test_a_digest_that_was_pinned_before_its_image_was_published_gives_no_right(
     spec = web("shop-web", image="shop/web")
     spec.task.container.image_digest = OF_BLOG
     snapshot = state().with_changes([Create(types.ServiceRevision(id="r2", spec=spec))])
-    assert catalog.in_repository(snapshot, "blog_web:old", OF_BLOG)
-    assert not catalog.in_repository(snapshot, "shop/web", OF_BLOG)
+    assert catalog.by_digest_in_repository(snapshot, "blog_web:old", OF_BLOG)
+    assert not catalog.by_digest_in_repository(snapshot, "shop/web", OF_BLOG)
 
 
 async def test_the_gate_keeps_a_quota_but_lets_failed_updates_roll_back() -> None:

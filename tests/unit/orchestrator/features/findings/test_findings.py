@@ -12,9 +12,13 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.history import EventHistory
-from orchestrator.core.volumes.waits import status_for_slot_data, why_missing, why_undecided
+from orchestrator.core.volumes.waits import (
+    status_for_slot_data,
+    why_volume_state_is_unknown,
+    why_waits_for_missing_files,
+)
 from orchestrator.features.findings import Observed, all_findings
-from orchestrator.features.findings.cluster.nodes import losses
+from orchestrator.features.findings.cluster.nodes import count_recent_node_failures
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.workloads.memory import memory_findings
 from orchestrator.features.findings.workloads.services import service_findings
@@ -87,10 +91,10 @@ def test_a_node_that_comes_and_goes_is_unstable() -> None:
     for seconds_ago in (9000, 800, 400):
         lose(seconds_ago)
     lose(100, cause="shut_down")
-    assert losses(history, NOW) == {"w1": 2}
+    assert count_recent_node_failures(history, NOW) == {"w1": 2}
     lose(10)
     observed = managers("m1", "m2", "m3")
-    observed = Observed(observed.consensus, losses=losses(history, NOW))
+    observed = Observed(observed.consensus, losses=count_recent_node_failures(history, NOW))
     assert kinds(all_findings(swarm(*three(), node("w1")), observed, NOW)) == ["warning w1 unstable"]
 
 
@@ -241,7 +245,7 @@ def test_a_conflict_of_a_volume_is_described_once() -> None:
     for each in nodes[:2]:
         each.description.used_volumes.add(name="rows", used_at=timestamp(NOW - 60))
     db = service(volume="rows")
-    waiting = pending(why_undecided(Snapshot().with_changes(list(map(Create, [*nodes, rows]))), [rows]))
+    waiting = pending(why_volume_state_is_unknown(Snapshot().with_changes(list(map(Create, [*nodes, rows]))), [rows]))
     snapshot = Snapshot().with_changes(list(map(Create, [*nodes, rows, db, waiting])))
     of_db, of_rows = *service_findings(snapshot, NOW), *volume_findings(snapshot, NOW)
     assert of_rows.kind == "contents-conflict" and "swarmctl volume promote" in of_rows.advice
@@ -252,7 +256,7 @@ def test_a_conflict_of_a_volume_is_described_once() -> None:
 def test_the_node_is_not_asked_back_if_only_its_files_are_missing() -> None:
     waiting, db, primary = task("t1", types.TASK_STATE_PENDING, on=""), service(volume="rows"), node("m2")
     primary.description.missing_volumes.append("rows")
-    (found,) = of_service(db, pending(why_missing(swarm(), waiting, db.spec.task, primary)))
+    (found,) = of_service(db, pending(why_waits_for_missing_files(swarm(), waiting, db.spec.task, primary)))
     assert found.problem == "waits for its data (0 of 1 running): its volume rows is missing on m2"
     assert found.advice.startswith("bring the files back. Or ")
 

@@ -13,9 +13,9 @@ from swarm.v1.types_pb2 import Service, ServiceSpec
 
 from orchestrator.core.identity.authority import DAY
 from orchestrator.core.store import Create, kinds
-from orchestrator.features.findings.routes.sites import site_findings
+from orchestrator.features.findings.routes.sites import route_certificate_findings
 from orchestrator.features.https import internal_ca, staging
-from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of, issuer_of
+from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, acme_directory_url, default_issuer
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
 from tests.support.https.keeper import Sites, shake_hands
@@ -82,13 +82,13 @@ async def test_a_restored_swarm_keeps_its_keys_and_certificates() -> None:
 async def test_the_expiry_of_an_own_certificate_is_a_finding_and_a_metric() -> None:
     sites = Sites(api := await Api().start())
     await authority(api)
-    own = internal_ca.issue(api.snapshot.cluster.site_keys, ["own.test"], api.clock.wall())["own.test"]
+    own = internal_ca.issue_certificates(api.snapshot.cluster.site_keys, ["own.test"], api.clock.wall())["own.test"]
     secret = await sites.secret("own", b"\xef\xbb\xbf" + (own.private_key_pem + own.chain_pem).replace(b"\n", b"\r\n"))
     route = Route(domain="own.test", certificate=RouteSecret(id=secret.id, name="own"))
     await api.transactions.commit([Create(Service(id="web", spec=ServiceSpec(name="web", routes=[route])))])
 
-    assert list(site_findings(api.snapshot, own.expires - 15 * DAY)) == []
-    [found] = site_findings(api.snapshot, own.expires - 10 * DAY)
+    assert list(route_certificate_findings(api.snapshot, own.expires - 15 * DAY)) == []
+    [found] = route_certificate_findings(api.snapshot, own.expires - 10 * DAY)
     assert (found.problem, found.advice) == (
         "from the secret own expires in 10 days",
         "swarmctl secret update own FILE",
@@ -101,7 +101,7 @@ async def test_the_expiry_of_an_own_certificate_is_a_finding_and_a_metric() -> N
     "domain", ["web", "a.localhost", "*.a.test", "nas.home.arpa", "a.b.internal", "printer.local", "router.lan"]
 )
 def test_no_public_authority_is_asked_for_a_private_name(domain: str) -> None:
-    assert issuer_of(domain, LETS_ENCRYPT) == INTERNAL
+    assert default_issuer(domain, LETS_ENCRYPT) == INTERNAL
 
 
 @pytest.mark.parametrize(
@@ -116,8 +116,8 @@ def test_no_public_authority_is_asked_for_a_private_name(domain: str) -> None:
     ],
 )
 def test_a_lab_uses_only_private_authorities(given: str, real: str, lab: bool) -> None:
-    assert directory_of(AcmeSpec(directory=given), in_lab=False) == real
-    assert directory_of(AcmeSpec(directory=given), in_lab=True) == (real if lab else "")
+    assert acme_directory_url(AcmeSpec(directory=given), in_lab=False) == real
+    assert acme_directory_url(AcmeSpec(directory=given), in_lab=True) == (real if lab else "")
 
 
 async def test_a_test_order_spares_the_limits_of_lets_encrypt() -> None:
@@ -127,9 +127,11 @@ async def test_a_test_order_spares_the_limits_of_lets_encrypt() -> None:
         jobs.append((job.spec.directory, job.order))
         return {"shop.example.com": AcmeResult(problem={"problem": "refused"} if job.order else None)}
 
-    assert (await staging.try_order(api.snapshot, "shop.example.com", LETS_ENCRYPT, client)).problem == "refused"
+    assert (
+        await staging.order_test_certificate(api.snapshot, "shop.example.com", LETS_ENCRYPT, client)
+    ).problem == "refused"
     with pytest.raises(FailedPrecondition, match="no ACME authority"):
-        await staging.try_order(api.snapshot, "shop.test", LETS_ENCRYPT, client)
+        await staging.order_test_certificate(api.snapshot, "shop.test", LETS_ENCRYPT, client)
     assert jobs == [(STAGING_DIRECTORY, False), (STAGING_DIRECTORY, True)]
 
 

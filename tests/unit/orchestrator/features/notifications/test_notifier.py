@@ -16,7 +16,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.core.store.hidden import without_hidden
+from orchestrator.core.store.hidden import without_hidden_fields
 from orchestrator.features.notifications.notifier import LEADERLESS_DELAY, Notifier
 from orchestrator.features.notifications.settling import DEBOUNCE_DELAY
 from tests.support.managers.api import CONTEXT, Api
@@ -164,7 +164,7 @@ async def test_a_team_hears_only_of_its_own_problems_whatever_other_receivers_do
     assert heard == [(URL, ["blog", "shop"]), ("https://shop.example/secret", ["shop"])]
     findings = (await api.overview.GetStatus(GetStatusRequest(), CONTEXT)).findings
     assert [(each.type, each.name) for each in findings if each.kind == "notifications"] == [("team", "blog")]
-    assert "secret" not in str(without_hidden(api.snapshot.teams["shop"]))
+    assert "secret" not in str(without_hidden_fields(api.snapshot.teams["shop"]))
 
     api.notifier = another_leader(api)
     assert await run_for(api, 200) == []

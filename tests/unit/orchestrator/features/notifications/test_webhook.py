@@ -10,7 +10,7 @@ from swarm.basics.errors import InvalidArgument, Unavailable
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.features.notifications import messages, webhook
-from orchestrator.features.notifications.settling import SettledChanges
+from orchestrator.features.notifications.settling import ProblemChanges
 
 
 @asynccontextmanager
@@ -82,7 +82,7 @@ def test_other_urls_are_refused(url: str) -> None:
 
 def text_of(*problems: str) -> str:
     found = [Finding(type="service", name="web", problem=problem, severity="critical") for problem in problems]
-    text: str = json.loads(messages.changes_message("shop", SettledChanges(found, [])))["text"]
+    text: str = json.loads(messages.changes_message("shop", ProblemChanges(found, [])))["text"]
     return text
 
 
@@ -119,8 +119,8 @@ def test_text_of_containers_makes_no_link_picture_or_mention(markup: str) -> Non
     ],
 )
 def test_strict_receivers_get_only_the_text_that_fits(url: str, key: str, length: int) -> None:
-    assert json.loads(messages.for_receiver(url, messages.text_message("shop", ["hello"]))) == {
+    assert json.loads(messages.format_for_receiver(url, messages.text_message("shop", ["hello"]))) == {
         key: "Swarm shop: hello"
     }
-    text = json.loads(messages.for_receiver(url, messages.text_message("shop", ["🔴" * 5000])))[key]
+    text = json.loads(messages.format_for_receiver(url, messages.text_message("shop", ["🔴" * 5000])))[key]
     assert text.endswith("🔴…") and len(text.encode("utf-16-le")) <= 2 * length

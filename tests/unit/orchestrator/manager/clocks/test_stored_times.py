@@ -14,10 +14,10 @@ from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.core.store.states import running_since
-from orchestrator.core.volumes.backups.dates import backed_up_at, next_date
-from orchestrator.core.volumes.backups.schedule import due_at
+from orchestrator.core.volumes.backups.dates import last_backup_at, next_backup_timestamp
+from orchestrator.core.volumes.backups.schedule import backup_due_at
 from orchestrator.core.volumes.backups.sets import last_complete_set_at
-from orchestrator.features.findings.cluster.clocks import future_findings
+from orchestrator.features.findings.cluster.clocks import future_date_findings
 from orchestrator.manager.clocks.stored_times import EVENTS, PROOFS, RETRIES, corrections
 
 MINUTE, DAY = 60.0, 86400.0
@@ -38,7 +38,7 @@ STAYS = {
         CopyComparison.began_at CopyComparison.finished_at CopyComparison.found_at HostProblem.since NetworkRepair.at
         TaskStatus.at TaskStatus.running_since MemoryKills.last_at ImageReport.since Namesake.used_at""",
     "nothing waits for it": "IssuedCertificate.revoked_at ScheduleStatus.missed",
-    "`read_back.is_due` notices the future": "ReadBack.planned_at ReadBack.attempted_at",
+    "`read_back.is_verification_due` notices the future": "ReadBack.planned_at ReadBack.attempted_at",
 }
 
 
@@ -131,18 +131,18 @@ def test_a_preview_never_expires_sooner() -> None:
 def test_a_backup_in_the_future_is_not_new_and_the_next_one_is_due() -> None:
     before = swarm(volume(AHEAD, AHEAD))
     for snapshot in before, (after := corrected(before)):
-        assert backed_up_at(snapshot.table(kinds.VOLUME)["v"].backup, NOW) == 0
-        assert [each.kind for each in future_findings(snapshot, NOW)] == ["backups-ahead"]
-    assert due_at(after, after.table(kinds.VOLUME)["v"]) <= NOW
+        assert last_backup_at(snapshot.table(kinds.VOLUME)["v"].backup, NOW) == 0
+        assert [each.kind for each in future_date_findings(snapshot, NOW)] == ["backups-ahead"]
+    assert backup_due_at(after, after.table(kinds.VOLUME)["v"]) <= NOW
 
 
 def test_later_backups_follow_a_wrong_date_and_show_their_true_age() -> None:
     later = volume(AHEAD, NOW - 600)
-    assert next_date([later], NOW) == AHEAD + 1
+    assert next_backup_timestamp([later], NOW) == AHEAD + 1
     assert last_complete_set_at([later], NOW) == last_complete_set_at([later, later], NOW) == NOW - 600
     assert last_complete_set_at([volume(AHEAD, NOW, "the disk is full")], NOW) == 0
     later.spec.backups.target = "/elsewhere"
-    assert next_date([later], NOW) == NOW
+    assert next_backup_timestamp([later], NOW) == NOW
 
 
 def test_a_job_continues_and_later_skips_the_times_for_which_it_ran_too_early() -> None:
@@ -154,8 +154,8 @@ def test_a_job_continues_and_later_skips_the_times_for_which_it_ran_too_early() 
     service = after.services["j"]
     assert next_planned_time(service, seconds_of(service.schedule_status.decided_until)) == NOW + MINUTE
     assert next_planned_time(service, AHEAD - 1) == AHEAD + 3 * MINUTE
-    assert not list(future_findings(after, NOW))
-    assert [each.kind for each in future_findings(after, AHEAD - 1)] == ["runs-ahead"]
+    assert not list(future_date_findings(after, NOW))
+    assert [each.kind for each in future_date_findings(after, AHEAD - 1)] == ["runs-ahead"]
 
 
 def test_many_missed_runs_neither_grow_the_record_nor_close_the_gap() -> None:

@@ -7,7 +7,7 @@ from swarm.basics.names import CLONE_LABEL, DATABASE_LABEL, STACK_LABEL
 from swarm.rules.feature_levels import OLDEST, SUPPORTED
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.queries.replica_volumes import Sharing, sharing_of
+from orchestrator.core.queries.replica_volumes import VolumeSharing, volume_sharing_of
 from orchestrator.core.queries.roles import is_cache_volume, role_of
 from orchestrator.core.services.changes import update_service
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
@@ -45,27 +45,33 @@ def migrated(*objects: Any) -> Snapshot:
 @pytest.mark.parametrize(
     ("objects", "role", "sharing"),
     [
-        ([service(port=8086)], DATABASE, Sharing.SEPARATE),
-        ([service(port=8080)], DATABASE, Sharing.SHARED),
-        ([service(1, port=8086)], DATABASE, Sharing.UNDECLARED),
-        ([service(port=9000), service(1, name="s_front", routes=DOMAIN)], DATABASE, Sharing.SHARED),
-        ([service(), running(80)], APPLICATION, Sharing.SHARED),
-        ([service(hostname="web-{{.Task.Slot}}"), running(80)], APPLICATION, Sharing.SEPARATE),
-        ([service(depends_on=[{"service": "s_db"}]), running()], APPLICATION, Sharing.SHARED),
-        ([service(depends_on=[{"service": "s_db"}], port=9000)], APPLICATION, Sharing.SHARED),
-        ([service(), running(), service(1, name="s_site", routes=DOMAIN)], APPLICATION, Sharing.SHARED),
+        ([service(port=8086)], DATABASE, VolumeSharing.SEPARATE),
+        ([service(port=8080)], DATABASE, VolumeSharing.SHARED),
+        ([service(1, port=8086)], DATABASE, VolumeSharing.UNDECLARED),
+        ([service(port=9000), service(1, name="s_front", routes=DOMAIN)], DATABASE, VolumeSharing.SHARED),
+        ([service(), running(80)], APPLICATION, VolumeSharing.SHARED),
+        ([service(hostname="web-{{.Task.Slot}}"), running(80)], APPLICATION, VolumeSharing.SEPARATE),
+        ([service(depends_on=[{"service": "s_db"}]), running()], APPLICATION, VolumeSharing.SHARED),
+        ([service(depends_on=[{"service": "s_db"}], port=9000)], APPLICATION, VolumeSharing.SHARED),
+        ([service(), running(), service(1, name="s_site", routes=DOMAIN)], APPLICATION, VolumeSharing.SHARED),
     ],
 )
-def test_a_guess_is_kept(objects: list[Any], role: int, sharing: Sharing) -> None:
+def test_a_guess_is_kept(objects: list[Any], role: int, sharing: VolumeSharing) -> None:
     after = migrated(*objects)
     web = after.services["s_web"]
-    assert (role_of(after, web).kind, role_of(after, web).is_recorded, sharing_of(after, web)) == (role, True, sharing)
+    assert (role_of(after, web).kind, role_of(after, web).is_recorded, volume_sharing_of(after, web)) == (
+        role,
+        True,
+        sharing,
+    )
 
 
 @pytest.mark.parametrize("declared", [{"routes": DOMAIN}, {"labels": {DATABASE_LABEL: "false"}}])
 def test_an_application_keeps_its_separate_volumes_and_its_cache(declared: dict[str, Any]) -> None:
     after = migrated(service(hostname="web-{{.Task.Slot}}", target="/var/cache/web", **declared))
-    assert sharing_of(after, after.services["s_web"]) is Sharing.SEPARATE and not is_cache_volume(after, "files")
+    assert volume_sharing_of(after, after.services["s_web"]) is VolumeSharing.SEPARATE and not is_cache_volume(
+        after, "files"
+    )
 
 
 @pytest.mark.parametrize(

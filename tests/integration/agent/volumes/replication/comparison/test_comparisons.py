@@ -97,15 +97,19 @@ async def test_files_that_change_are_no_differences(pair: Pair) -> None:
 
 
 def test_a_busy_piece_is_judged_by_what_the_freeze_has_read() -> None:
-    before, after = pieces.Reading(b"a", 1, b"v1"), pieces.Reading(b"c", 1, b"v2")
-    assert sender.judge(b"x", before, after) is sender.ComparisonVerdict.BUSY
-    assert sender.judge(b"x", before, before) is sender.ComparisonVerdict.WRONG
-    assert sender.judge(b"b", before, after, (b"b", b"b")) is sender.ComparisonVerdict.RIGHT
-    assert sender.judge(b"a", before, after, (b"b", b"b")) is sender.ComparisonVerdict.WRONG, (
+    before, after = pieces.PieceChecksum(b"a", 1, b"v1"), pieces.PieceChecksum(b"c", 1, b"v2")
+    assert sender.judge_piece(b"x", before, after) is sender.ComparisonVerdict.BUSY
+    assert sender.judge_piece(b"x", before, before) is sender.ComparisonVerdict.WRONG
+    assert sender.judge_piece(b"b", before, after, (b"b", b"b")) is sender.ComparisonVerdict.RIGHT
+    assert sender.judge_piece(b"a", before, after, (b"b", b"b")) is sender.ComparisonVerdict.WRONG, (
         "the round has missed a write"
     )
-    assert sender.judge(b"x", before, after, (b"b", b"c")) is sender.ComparisonVerdict.RIGHT, "a writer was not frozen"
-    assert sender.judge(b"x", before, pieces.Reading()) is sender.ComparisonVerdict.RIGHT, "the file is gone"
+    assert sender.judge_piece(b"x", before, after, (b"b", b"c")) is sender.ComparisonVerdict.RIGHT, (
+        "a writer was not frozen"
+    )
+    assert sender.judge_piece(b"x", before, pieces.PieceChecksum()) is sender.ComparisonVerdict.RIGHT, (
+        "the file is gone"
+    )
 
 
 @pytest.mark.parametrize("side", ["n1", "n2"])
@@ -133,7 +137,7 @@ async def test_a_comparison_continues_where_a_restart_has_interrupted_it(
 ) -> None:
     monkeypatch.setattr(pieces, "BATCH", 2)
     monkeypatch.setattr(sender, "SAVE_INTERVAL", 0)
-    asked, checksums = [], receiver.ComparedCopies.checksums
+    asked, checksums = [], receiver.ChecksumResponder.checksums
 
     async def hanging_once(self, request):
         asked.append(request.pieces[0].offset // PIECE_BYTES)
@@ -141,7 +145,7 @@ async def test_a_comparison_continues_where_a_restart_has_interrupted_it(
             await asyncio.Event().wait()
         return await checksums(self, request)
 
-    monkeypatch.setattr(receiver.ComparedCopies, "checksums", hanging_once)
+    monkeypatch.setattr(receiver.ChecksumResponder, "checksums", hanging_once)
     async with pair.running():
         await until(lambda: len(asked) == 3)
         await pair.n1.restart()
@@ -150,7 +154,7 @@ async def test_a_comparison_continues_where_a_restart_has_interrupted_it(
 
 
 async def test_a_comparison_continues_after_a_failed_call(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    failures, checksums = [Unavailable("the connection broke")], receiver.ComparedCopies.checksums
+    failures, checksums = [Unavailable("the connection broke")], receiver.ChecksumResponder.checksums
 
     async def failing_once(self, request):
         if failures:
@@ -158,7 +162,7 @@ async def test_a_comparison_continues_after_a_failed_call(pair: Pair, monkeypatc
         return await checksums(self, request)
 
     monkeypatch.setattr(schedule, "RETRY_DELAY", 0.1)
-    monkeypatch.setattr(receiver.ComparedCopies, "checksums", failing_once)
+    monkeypatch.setattr(receiver.ChecksumResponder, "checksums", failing_once)
     async with pair.running():
         await until(lambda: pair.result.HasField("finished_at"), timeout=30)
         assert not failures
@@ -181,14 +185,14 @@ async def test_a_file_that_the_primary_cannot_read_stays_in_the_copy(
 ) -> None:
     async with pair.running():
         await pair.finished_since()
-        failing, real = (pair.source / "note").stat().st_ino, files.read
+        failing, real = (pair.source / "note").stat().st_ino, files.read_ranges
 
         def read(file, ranges):
             if os.fstat(file).st_ino == failing:
                 raise OSError(errno.EIO, "Input/output error")
             return real(file, ranges)
 
-        monkeypatch.setattr(files, "read", read)
+        monkeypatch.setattr(files, "read_ranges", read)
         result = await pair.compared()
         assert (result.unreadable, result.found, (pair.copy / "note").read_bytes()) == ("note", 0, b"note")
 
@@ -231,7 +235,7 @@ async def test_old_contents_count_as_compared_if_the_managers_end_the_move_befor
 ) -> None:
     home, copy_round = pair.volume.home, rounds.copy_round
 
-    async def overtaken(start, *arguments, **options) -> rounds.Round:
+    async def overtaken(start, *arguments, **options) -> rounds.RoundResult:
         made = await copy_round(start, *arguments, **options)
         if start.HasField("left_at"):
             home.CopyFrom(VolumeHome(node_id="n2", generation=2))

@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import main
 from orchestrator.cli.commands.service import move
 from orchestrator.core.store import Create, Update, copy_of, kinds
-from orchestrator.core.volumes.homes import set_primary
+from orchestrator.core.volumes.primary_nodes import set_primary
 from tests.support.managers.api import ServedApi
 from tests.support.snapshots.volumes import node, service, volume
 

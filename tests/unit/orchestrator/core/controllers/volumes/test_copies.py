@@ -6,7 +6,7 @@ from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.core.volumes.copies import DOWN_GRACE_PERIOD, choose_copies
+from orchestrator.core.volumes.copies import DOWN_GRACE_PERIOD, choose_copy_nodes
 
 NOW = 1_000_000.0
 
@@ -38,7 +38,7 @@ def chosen(
     if plugin:
         service.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="media").volume.spec.driver = plugin
     snapshot = Snapshot().with_changes([Create(each) for each in (volume, service, *nodes)])
-    return choose_copies(snapshot, volume, NOW).nodes
+    return choose_copy_nodes(snapshot, volume, NOW).nodes
 
 
 def test_copies_go_to_other_zones_first() -> None:
@@ -75,4 +75,4 @@ def test_the_copies_are_chosen_again_when_the_grace_period_of_a_node_ends() -> N
     volume.copies.extend(types.VolumeCopy(node_id=node_id) for node_id in ("n2", "n3"))
     nodes = node("n1"), node("n2", down_for=60), node("n3", down_for=DOWN_GRACE_PERIOD + 1)
     snapshot = Snapshot().with_changes(map(Create, (volume, *nodes)))
-    assert choose_copies(snapshot, volume, NOW).wake_at == NOW - 60 + DOWN_GRACE_PERIOD
+    assert choose_copy_nodes(snapshot, volume, NOW).wake_at == NOW - 60 + DOWN_GRACE_PERIOD

@@ -9,10 +9,10 @@ from orchestrator.core.controllers.volumes.primaries import VolumePrimaries, dec
 from orchestrator.core.store import Create, Store, Update, copy_of, merge_changes
 from orchestrator.core.store.faults import STRICT
 from orchestrator.core.volumes.contents import conflict_on
-from orchestrator.core.volumes.copies import choose_copies
-from orchestrator.core.volumes.failover import successor_copy
-from orchestrator.core.volumes.homes import default_copy
-from orchestrator.features.findings.storage.remedies import remedy_commands
+from orchestrator.core.volumes.copies import choose_copy_nodes
+from orchestrator.core.volumes.failover import copy_for_failover
+from orchestrator.core.volumes.primary_nodes import default_copy_to_promote
+from orchestrator.features.findings.storage.remedies import volume_recovery_commands
 from tests.support.snapshots import volumes as make
 
 NOW = 1_800_000_000.0
@@ -89,7 +89,7 @@ def test_a_set_fails_over_to_a_node_with_copies_of_all_its_volumes() -> None:
     rows.copy_set = files.copy_set = "files"
     complete.description.volumes.add(name="files", generation=1, contents_at=timestamp(1000))
     snapshot = make.world(make.node(1, down=True), make.node(2, copy_at=1000), complete, rows, files)
-    assert successor_copy(snapshot, rows).node.id == "n3"
+    assert copy_for_failover(snapshot, rows).node.id == "n3"
 
 
 @pytest.mark.parametrize(
@@ -152,8 +152,8 @@ def test_a_copy_with_a_known_difference_gives_way(copies: list[tuple[int, int]],
     data = make.volume()
     holders = [holder(number, data, *copy) for number, copy in enumerate(copies, 2)]
     snapshot = make.world(make.node(1, down=True), *holders, data)
-    assert successor_copy(snapshot, data).node.id == default_copy(snapshot, data).node.id == chosen
-    assert "To accept that: swarmctl volume promote data (" in remedy_commands(snapshot, data)
+    assert copy_for_failover(snapshot, data).node.id == default_copy_to_promote(snapshot, data).node.id == chosen
+    assert "To accept that: swarmctl volume promote data (" in volume_recovery_commands(snapshot, data)
 
     snapshot = make.world(*holders, data)  # its primary node was removed
     data.home.promoted_node_id = chosen
@@ -168,8 +168,8 @@ def test_a_differing_copy_takes_over_if_the_other_lacks_writes_of_the_backup() -
     data.backup.newest.CopyFrom(holder(9, data, 30).description.contents[0])
     data.backup.contents_at.CopyFrom(data.backup.newest.contents_at)
     snapshot = make.world(make.node(1, down=True), holder(2, data, 0, 1), holder(3, data, 60), data)
-    assert successor_copy(snapshot, data).node.id == default_copy(snapshot, data).node.id == "n2"
-    assert "on w2, which is known to differ in 1 file)" in remedy_commands(snapshot, data)
+    assert copy_for_failover(snapshot, data).node.id == default_copy_to_promote(snapshot, data).node.id == "n2"
+    assert "on w2, which is known to differ in 1 file)" in volume_recovery_commands(snapshot, data)
 
 
 def test_a_set_avoids_a_node_where_one_of_its_copies_differs() -> None:
@@ -177,7 +177,7 @@ def test_a_set_avoids_a_node_where_one_of_its_copies_differs() -> None:
     files.id = files.spec.name = rows.copy_set = files.copy_set = "files"
     newer, older = holder(2, files, 0, 1, holder(2, rows, 0)), holder(3, files, 60, 0, holder(3, rows, 60))
     snapshot = make.world(make.node(1, down=True), newer, older, rows, files)
-    assert [successor_copy(snapshot, each).node.id for each in (rows, files)] == ["n3", "n3"]
+    assert [copy_for_failover(snapshot, each).node.id for each in (rows, files)] == ["n3", "n3"]
 
 
 def silent(number: int, seconds: float) -> types.Node:
@@ -211,4 +211,4 @@ def test_a_drain_waits_for_a_silent_target(seconds: float, has_stopped: bool, sh
 def test_a_first_copy_stays_on_its_silent_node() -> None:
     data = make.volume()
     del data.copies[1:]
-    assert choose_copies(make.world(make.node(1), silent(2, 50), make.node(3), data), data, NOW).nodes == ["n2"]
+    assert choose_copy_nodes(make.world(make.node(1), silent(2, 50), make.node(3), data), data, NOW).nodes == ["n2"]

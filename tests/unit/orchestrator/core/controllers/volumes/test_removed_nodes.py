@@ -6,7 +6,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Remove, Snapshot, copy_of, kinds
-from orchestrator.core.volumes.removed_nodes import remember_data
+from orchestrator.core.volumes.removed_nodes import record_data_of_removed_node
 from tests.support.snapshots.volumes import node, service, task, volume, world
 
 
@@ -19,7 +19,9 @@ def holder(number: int, **used: bool) -> types.Node:
 
 def after_removal(snapshot: Snapshot) -> types.VolumeHome:
     """The primary of the volume `data`, after w1 was removed and the leader has decided."""
-    snapshot = snapshot.with_changes([Remove(kinds.NODE, "n1"), *remember_data(snapshot, snapshot.nodes["n1"], 2000.0)])
+    snapshot = snapshot.with_changes(
+        [Remove(kinds.NODE, "n1"), *record_data_of_removed_node(snapshot, snapshot.nodes["n1"], 2000.0)]
+    )
     data = copy_of(volume_named(snapshot, "data"))
     if data.id:
         decide_primary(snapshot, data, 2000.0, 0)
@@ -54,7 +56,7 @@ def test_later_services_wait_for_an_idle_volume_of_a_removed_node(nodes: list[ty
 def test_nothing_waits_for_what_was_set_aside_on_a_removed_node() -> None:
     lost = holder(1)
     lost.description.used_volumes[0].name = "data.before-2027-01-05T045900"
-    assert remember_data(world(lost, node(2), service()), lost, 2000.0) == []
+    assert record_data_of_removed_node(world(lost, node(2), service()), lost, 2000.0) == []
 
 
 def test_a_declared_volume_starts_empty_only_if_it_had_no_files() -> None:

@@ -9,7 +9,7 @@ from orchestrator.core.dispatcher.assignments import proxies, task_records, trac
 from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Create, kinds
 from orchestrator.core.store.faults import Faults
-from orchestrator.features.findings.cluster.faults import fault_findings
+from orchestrator.features.findings.cluster.faults import skipped_object_findings
 from tests.support.managers.dispatcher_worlds import (
     BACK,
     ENDPOINT,
@@ -28,7 +28,7 @@ BUGS = [
     (task_records, "endpoints_of", lambda found, *_: found.id == "t1"),
     (kinds, "keys_used_by_task", lambda spec: spec.container.hostname == "odd"),
     (tracker, "service_endpoints_of", lambda found, *_: found.id == "web"),
-    (proxies.Proxies, "_put_object", lambda _, type_, id_, message: id_ == "web"),
+    (proxies.ProxyAssignments, "_put_object", lambda _, type_, id_, message: id_ == "web"),
 ]
 
 
@@ -64,7 +64,7 @@ async def test_a_manager_starts_and_continues_beside_an_object_that_raises(
     held = complete(mirrors, "n1")
     assert (held.names(TASK), held.names(REVISION)) == ({"t1", "t2", "t3"}, {"r1", "r2"})
     assert BACK in held.names(NETWORK) and held.names(ENDPOINT) >= {f"{BACK}/t2", f"{BACK}/t3"}
-    assert [each.name for each in fault_findings(snapshot, faults.found)] == ["web"]
+    assert [each.name for each in skipped_object_findings(snapshot, faults.found)] == ["web"]
 
     mirrors.apply(snapshot := await world.commit(of_db("t4", 8)), [(kinds.TASK, "t4")])
     assert not faults.found
@@ -76,14 +76,14 @@ async def test_a_volume_that_raises_keeps_no_task_from_the_nodes(monkeypatch: py
     snapshot = await world.commit(Create(Volume(id="v", spec={"name": "bad"})))
     raising(monkeypatch, volumes, "is_single_writer", lambda _: True)
     assert complete(AssignmentTracker(snapshot, faults=faults), "n1").names(TASK) == {"t1", "t2"}
-    assert [(each.type, each.name) for each in fault_findings(snapshot, faults.found)] == [("volume", "bad")]
+    assert [(each.type, each.name) for each in skipped_object_findings(snapshot, faults.found)] == [("volume", "bad")]
 
 
 async def test_mirrors_that_an_exception_left_half_updated_are_rebuilt(monkeypatch: pytest.MonkeyPatch) -> None:
     world = await two_services()
     mirrors, snapshot = AssignmentTracker(world.store.snapshot()), await world.commit(of_db("t3", 7))
     with monkeypatch.context() as patch, pytest.raises(KeyError):
-        raising(patch, task_records, "phase_of", lambda *_: True)
+        raising(patch, task_records, "endpoint_phase_of", lambda *_: True)
         mirrors.apply(snapshot, [(kinds.TASK, "t3")])
     assert mirrors.apply(snapshot, None) is None  # as the restarted loop does
     assert f"{BACK}/t3" in complete(mirrors, "n1").names(ENDPOINT)

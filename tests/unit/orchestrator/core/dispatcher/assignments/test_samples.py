@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.session.interest import KEEP, TRIAL, Uses
 from agent.session.mirror import Mirror
-from orchestrator.core.dispatcher.assignments.large_services import VARIABLE, Threshold
+from orchestrator.core.dispatcher.assignments.large_services import VARIABLE, LargeServiceThreshold
 from orchestrator.core.dispatcher.assignments.samples import BACKENDS, SampleReader
 from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Change, Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
@@ -35,7 +35,7 @@ async def world_of(nodes: int, replicas: int = 0) -> World:
 class Nodes:
     """The agents' real mirrors, connected to the mirrors of a manager."""
 
-    def __init__(self, world: World, threshold: Threshold) -> None:
+    def __init__(self, world: World, threshold: LargeServiceThreshold) -> None:
         snapshot, self.watch = world.store.watch()
         self.mirrors = AssignmentTracker(snapshot, threshold)
         self.held = {SampleReader(id_): Mirror() for id_ in sorted(snapshot.nodes.ids())}
@@ -109,7 +109,7 @@ def random_change(world: World, rng: random.Random, step: int) -> Change:
 async def test_nodes_hold_true_and_sufficient_samples_in_any_history(seed: int) -> None:
     rng = random.Random(seed)
     world = await world_of(7, replicas=seed % 2 * 10)
-    nodes = Nodes(world, Threshold(0, 3))
+    nodes = Nodes(world, LargeServiceThreshold(0, 3))
     groups = [f"{network}/{name}" for network in (INGRESS, BACK, FRONT) for name in ("web", "db")]
     for step in range(240):
         await world.commit(random_change(world, rng, step))
@@ -118,7 +118,7 @@ async def test_nodes_hold_true_and_sufficient_samples_in_any_history(seed: int) 
         nodes.follow()
         chosen = rng.choice(list(nodes.held))
         if rng.random() < 0.05:
-            nodes.mirrors = AssignmentTracker(nodes.mirrors.snapshot, Threshold(0, 3))
+            nodes.mirrors = AssignmentTracker(nodes.mirrors.snapshot, LargeServiceThreshold(0, 3))
             for reader in nodes.held:
                 nodes.connect(reader)
         elif rng.random() < 0.3:
@@ -136,7 +136,7 @@ async def test_nodes_hold_true_and_sufficient_samples_in_any_history(seed: int) 
 async def test_a_task_of_a_large_service_reaches_few_nodes(network: str, one_by_one: bool) -> None:
     count = 120
     world = await world_of(count, replicas=count)
-    nodes = Nodes(world, Threshold())
+    nodes = Nodes(world, LargeServiceThreshold())
     tasks = [task(f"t{n}", f"n{n + 1}", network, address=n + 3, state=types.TASK_STATE_ASSIGNED) for n in range(count)]
     changes: list[Change] = [*map(Create, tasks), *(SetTaskStatus(one.id, RUNNING) for one in tasks)]
     if one_by_one:

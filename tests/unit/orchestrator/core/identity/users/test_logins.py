@@ -9,7 +9,7 @@ from swarm.v1.users_pb2 import Credential, IdentityProvider, JobTrust, Rights, U
 
 from orchestrator.core.identity.users import credentials, logins
 from orchestrator.core.identity.users.credentials import DAY, HOUR, MAX_PER_TYPE
-from orchestrator.core.identity.users.rights import MAX_BEHIND, check_rights_are_current, with_rights
+from orchestrator.core.identity.users.rights import MAX_BEHIND, check_rights_are_current, with_current_rights
 from orchestrator.core.store import Create, Remove, kinds
 from orchestrator.validation.users import check_user_name
 from orchestrator.wording.users import login_status_of
@@ -104,18 +104,18 @@ async def test_lists_tell_who_can_log_in_and_who_did(api: Api) -> None:
 
 async def test_a_later_user_of_the_same_name_inherits_no_session(api: Api) -> None:
     peer = Peer("ann", Role.USER, "", session=(await issue(api, Credential.SESSION, DAY))[:25])
-    assert with_rights(api.snapshot, peer, 0).role is Role.ADMIN
+    assert with_current_rights(api.snapshot, peer, 0).role is Role.ADMIN
     await api.transactions.commit([Remove(kinds.USER, ANN.id), Create(User(id="u2", spec=ANN.spec))])
     with pytest.raises(Unauthenticated):
-        with_rights(api.snapshot, peer, 0)
+        with_current_rights(api.snapshot, peer, 0)
 
 
 async def test_a_manager_that_is_behind_sends_users_elsewhere(api: Api) -> None:
     peer = Peer("ann", Role.USER, "", session="new", session_index=api.snapshot.index + 1)
     with pytest.raises(Unavailable):
-        with_rights(api.snapshot, peer, 0)
+        with_current_rights(api.snapshot, peer, 0)
     with pytest.raises(Unauthenticated):
-        with_rights(api.snapshot, replace(peer, session_index=api.snapshot.index), 0)
+        with_current_rights(api.snapshot, replace(peer, session_index=api.snapshot.index), 0)
     with pytest.raises(Unavailable):
         check_rights_are_current(peer, MAX_BEHIND + 1)
     check_rights_are_current(LOCAL_PEER, DAY)
@@ -140,11 +140,11 @@ async def test_a_name_from_a_provider_never_leads_to_another_user(api: Api) -> N
 async def test_the_log_compares_an_untrusted_job_with_the_closest_user(api: Api) -> None:
     other = UserSpec(name="a", jobs=JobTrust(issuer="https://ci", claims={"id": "8", "ref": "main", "x": "y"}))
     await api.transactions.commit([Create(User(id="u2", spec=other))])
-    assert logins.why_untrusted(api.snapshot, JOB) == ""
-    said = logins.why_untrusted(api.snapshot, JOB | {"id": "\n" * 999})
+    assert logins.why_job_is_untrusted(api.snapshot, JOB) == ""
+    said = logins.why_job_is_untrusted(api.snapshot, JOB | {"id": "\n" * 999})
     assert said.startswith("user 'ann' needs id='7', but") and said.isprintable() and len(said) < 200
     for issuer in (None, "", ["https://ci"]):
-        assert logins.why_untrusted(api.snapshot, JOB | {"iss": issuer}).startswith("no user has")
+        assert logins.why_job_is_untrusted(api.snapshot, JOB | {"iss": issuer}).startswith("no user has")
 
 
 async def test_a_job_that_two_users_trust_is_neither_and_only_the_log_names_them(api: Api) -> None:
@@ -153,12 +153,12 @@ async def test_a_job_that_two_users_trust_is_neither_and_only_the_log_names_them
     await api.transactions.commit([Create(wider)])
     with pytest.raises(Unauthenticated, match=r"^several users trust this job's token; the leader's log names them$"):
         logins.log_in_job(api.snapshot, JOB, api.ids() * 2, 0)
-    assert logins.why_untrusted(api.snapshot, JOB).startswith(
+    assert logins.why_job_is_untrusted(api.snapshot, JOB).startswith(
         "several users trust it (ann, ci); change their --job-claim"
     )
     wider.spec.disabled = True
     disabled = before.with_changes([Create(wider)])
-    assert (logins.user_for_job(disabled, JOB).id, logins.why_untrusted(disabled, JOB)) == (ANN.id, "")
+    assert (logins.user_for_job(disabled, JOB).id, logins.why_job_is_untrusted(disabled, JOB)) == (ANN.id, "")
 
 
 async def test_a_job_needs_every_claim_and_its_token_is_remembered_beyond_its_session(api: Api) -> None:

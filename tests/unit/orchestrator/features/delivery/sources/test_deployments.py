@@ -17,15 +17,15 @@ from swarm.v1.types_pb2 import Cluster
 from orchestrator.core.store import Change, Create, Store, Update, copy_of, kinds
 from orchestrator.core.store.audit import AuditLog
 from orchestrator.core.store.snapshot import Stamp, apply_changes
-from orchestrator.features.delivery.releases.beginning import Submitted
-from orchestrator.features.delivery.releases.history import forget_stack, reap
+from orchestrator.features.delivery.releases.beginning import SubmittedRelease
+from orchestrator.features.delivery.releases.history import forget_stack, remove_unused_files_and_stacks
 from orchestrator.features.delivery.requests.deploying import store_request
 from orchestrator.features.delivery.requests.history import describe_requests
-from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.requests.ledger import RequestLedger
 from orchestrator.features.delivery.requests.pushes import record_rollback
-from orchestrator.features.delivery.requests.states import RULES, move
+from orchestrator.features.delivery.requests.states import RULES, move_to_next_stage
 from orchestrator.features.delivery.sources import deployments
-from orchestrator.features.delivery.sources.repository import Polled
+from orchestrator.features.delivery.sources.repository import PollResult
 from orchestrator.features.findings.stacks.sources import source_findings
 
 
@@ -52,8 +52,8 @@ class Followed:
         assert all(needed_level(each).level <= self.snapshot.cluster.feature_level for each in stored)
 
     @contextmanager
-    def ledger(self) -> Iterator[Ledger]:
-        yield (ledger := Ledger(self.snapshot, "shop", self.running))
+    def ledger(self) -> Iterator[RequestLedger]:
+        yield (ledger := RequestLedger(self.snapshot, "shop", self.running))
         for changes in ledger.commits(self.ids):
             self.commit(changes)
 
@@ -65,20 +65,20 @@ class Followed:
         """Whether a process would start."""
         self.running = {id_ := self.ids()}
         with self.ledger() as ledger:
-            deployments.record_poll(ledger, Polled(commit, tree), id_, now)
+            deployments.record_poll(ledger, PollResult(commit, tree), id_, now)
         if starts := (self.newest.id, self.newest.state) == (id_, Deployment.QUEUED):
             with self.ledger() as ledger:
-                move(ledger.newest_push, stacks.StackRequest.CAUSE_BUILD_BEGAN)
+                move_to_next_stage(ledger.newest_push, stacks.StackRequest.CAUSE_BUILD_BEGAN)
         return starts
 
     def release(self, state: stacks.ReleaseState.ValueType, user: str = "git:shop", **fields: object) -> stacks.Release:
-        number, ledger = len(self.snapshot.releases) + 1, Ledger(self.snapshot, "shop")
+        number, ledger = len(self.snapshot.releases) + 1, RequestLedger(self.snapshot, "shop")
         made = stacks.Release(
             id=f"r{number}", stack="shop", number=number, state=state, actor=Actor(user=user), **fields
         )
         made.source, made.commit = stacks.RELEASE_SOURCE_DEPLOY, self.newest.commit
         made.request = ledger.newest_push.number if user == "git:shop" else 0
-        decided = Submitted([[Create(made)]], made)
+        decided = SubmittedRelease([[Create(made)]], made)
         (changes,) = (
             store_request(ledger, ledger.newest_push, decided, self.ids) if user == "git:shop" else decided
         ).commits
@@ -130,7 +130,7 @@ def test_files_that_were_rolled_back_return_in_no_commit(shop: Followed) -> None
 def test_invalid_files_are_repeated_only_on_request(shop: Followed) -> None:
     assert shop.poll("c2", "new")
     shop.exit(InvalidArgument("the file is invalid"))
-    assert shop.findings() == ["deployment-failed"] and not deployments.is_due(shop.source, 1e9)
+    assert shop.findings() == ["deployment-failed"] and not deployments.is_deployment_due(shop.source, 1e9)
     shop.set_spec(generation=1)
     assert shop.poll("c2", "new")
 
@@ -138,7 +138,7 @@ def test_invalid_files_are_repeated_only_on_request(shop: Followed) -> None:
 def test_a_failed_poll_changes_only_the_error(shop: Followed) -> None:
     with shop.ledger() as ledger:
         ledger.source.status.known_hosts = "pinned"
-        deployments.record_poll(ledger, Polled(error="no answer"), "x", 0.0)
+        deployments.record_poll(ledger, PollResult(error="no answer"), "x", 0.0)
     status = shop.source.status
     assert (status.head, status.known_hosts, len(status.deployments)) == ("c1", "pinned", 1)
     assert shop.findings() == ["unreachable"]
@@ -156,7 +156,7 @@ def test_the_next_leader_repeats_a_build_but_not_for_ever(shop: Followed) -> Non
 def test_a_build_that_keeps_failing_is_one_request_and_waits_for_a_sync(shop: Followed) -> None:
     builds = 0
     for minute in range(24 * 60):
-        if deployments.is_due(shop.source, minute * 60) or not builds:
+        if deployments.is_deployment_due(shop.source, minute * 60) or not builds:
             assert shop.poll("c2", "new", minute * 60)
             shop.exit(NotFound("no such image"), minute * 60)
             builds += 1
@@ -171,7 +171,7 @@ def test_the_next_leader_finds_the_release(shop: Followed) -> None:
     release = shop.release(stacks.RELEASE_STATE_UPDATING)
     assert shop.newest.state == Deployment.BUILDING, "its process still needs its certificate"
     shop.settle()
-    assert not deployments.is_due(shop.source, 1e9)
+    assert not deployments.is_deployment_due(shop.source, 1e9)
     release.state = stacks.RELEASE_STATE_ROLLED_BACK
     shop.commit([Update(release)])
     shop.settle()
@@ -195,7 +195,7 @@ def test_a_deployment_waits_for_its_rehearsal(shop: Followed, passes: bool) -> N
     with shop.ledger() as ledger:
         ledger.source.status.log = "Warning: early\n"
     shop.exit()
-    assert shop.newest.state == Deployment.REHEARSING and not deployments.is_due(shop.source, 1e9)
+    assert shop.newest.state == Deployment.REHEARSING and not deployments.is_deployment_due(shop.source, 1e9)
     rehearsal.state = stacks.RELEASE_STATE_SERVED if passes else stacks.RELEASE_STATE_FAILED
     rehearsal.steps.append("The report")
     rehearsal.warnings.extend(["early", "late"])
@@ -216,5 +216,5 @@ def test_only_a_user_ends_the_source_of_an_empty_stack(shop: Followed) -> None:
     snapshot = (
         Store().snapshot().with_changes([Create(shop.source), Create(stacks.Stack(id="k", spec={"name": "shop"}))])
     )
-    assert not reap(snapshot, 0.0).changes
+    assert not remove_unused_files_and_stacks(snapshot, 0.0).changes
     assert not snapshot.with_changes(forget_stack(snapshot, "shop")).table(kinds.SOURCE).by_name("shop")

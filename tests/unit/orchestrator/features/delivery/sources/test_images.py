@@ -8,7 +8,7 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_WAITING
 from orchestrator.console.pages.source import source_parts
 from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.features.delivery.releases import candidates
-from orchestrator.features.delivery.requests.ledger import Ledger
+from orchestrator.features.delivery.requests.ledger import RequestLedger
 from orchestrator.features.findings.stacks.sources import source_findings
 from tests.support.cli.followed_images import BAD, NEW, NEWER, digests, following
 from tests.support.cli.releases import COMPOSE, Swarm, swarm
@@ -156,7 +156,7 @@ def test_a_new_image_follows_the_policy_of_its_stack(swarm: Swarm) -> None:
     assert "1111111 is request 3" in swarm.run("stack follow-images --release s")
     (rehearsal,) = map(copy_of, swarm.api.snapshot.releases.running_rehearsals())
     assert rehearsal.rehearsal.spec.checks[0].command == ["smoke"]
-    candidates.fail(rehearsal, DeadlineExceeded("the check fails"))
+    candidates.end_rehearsal_with_error(rehearsal, DeadlineExceeded("the check fails"))
     swarm.served.commit([Update(rehearsal)])
     eventually(lambda: findings(swarm) == ["image-refused"])
 
@@ -177,7 +177,7 @@ def test_status_drops_an_outdated_refusal_while_another_request_holds_up_the_pol
     swarm.api.images["web:1"] = NEW
     swarm.run("stack follow-images --release s")
     (rehearsal,) = map(copy_of, swarm.api.snapshot.releases.running_rehearsals())
-    candidates.fail(rehearsal, DeadlineExceeded("the check fails"))
+    candidates.end_rehearsal_with_error(rehearsal, DeadlineExceeded("the check fails"))
     swarm.served.commit([Update(rehearsal)])
     eventually(lambda: findings(swarm) == ["image-refused"])
     swarm.deploy(COMPOSE.replace("app:1", "app:2"), "--rehearse --detach")  # it never ends here
@@ -215,10 +215,10 @@ def test_an_image_whose_rehearsals_have_no_verdict_gets_three(swarm: Swarm) -> N
     swarm.run("stack follow-images --release s")
     for attempt in range(1, 4):
         (rehearsal,) = map(copy_of, eventually(lambda: list(swarm.api.snapshot.releases.running_rehearsals())))
-        candidates.fail(rehearsal, Unavailable("a task fits no node"))
+        candidates.end_rehearsal_with_error(rehearsal, Unavailable("a task fits no node"))
         swarm.served.commit([Update(rehearsal)])
         eventually(lambda: findings(swarm) == ["image-refused"])
-        request = Ledger(swarm.api.snapshot, "s").get(rehearsal.request)
+        request = RequestLedger(swarm.api.snapshot, "s").get(rehearsal.request)
         assert (request.number, request.attempts, request.HasField("retry_at")) == (3, attempt, attempt < 3)
         swarm.served.run(next_poll(swarm))
     assert len(swarm.api.snapshot.releases.rehearsals_of("s")) == 3

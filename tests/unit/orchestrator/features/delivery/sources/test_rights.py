@@ -15,7 +15,7 @@ from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.teams_pb2 import Team, TeamLimits, TeamSpec
 
-from orchestrator.core.identity.users.rights import with_rights
+from orchestrator.core.identity.users.rights import with_current_rights
 from orchestrator.core.objects.sources import check_update
 from orchestrator.core.store import Create, Snapshot, Store
 from orchestrator.core.teams.sources import admit_release, limit_build_request
@@ -43,7 +43,7 @@ def team(id_: str = "t", memory: int | None = None) -> Team:
 
 @pytest.mark.parametrize("snapshot", [state(building()), state(building("t"), team())])
 def test_the_certificate_only_builds_and_releases_its_stack(snapshot: Snapshot) -> None:
-    peer = with_rights(snapshot, CERTIFIED, 0.0)
+    peer = with_current_rights(snapshot, CERTIFIED, 0.0)
     beyond_viewers = {each.rpartition("/")[2] for each in ALLOWED if allowed(peer, each) and not is_for_viewers(each)}
     assert beyond_viewers == {
         "CheckStack", "CheckImages", "Solve", "Push", "PushIndex", "PublishImage", "StageReleaseFile", "DeployStack",
@@ -65,7 +65,7 @@ def test_the_certificate_only_builds_and_releases_its_stack(snapshot: Snapshot) 
 )
 def test_a_refusal_says_what_a_deployment_may_do(action: str, refused: str) -> None:
     with pytest.raises(PermissionDenied, match=f"may only build images and submit a release, not {refused}$"):
-        authorize(with_rights(state(building()), CERTIFIED, 0.0), action)
+        authorize(with_current_rights(state(building()), CERTIFIED, 0.0), action)
 
 
 def test_files_that_were_rolled_back_during_their_build_are_not_released() -> None:
@@ -83,13 +83,13 @@ def test_the_certificate_ends_with_its_process() -> None:
     replaced.status.deployments[0].id = "d2"
     for snapshot in (state(), state(ended), state(paused), state(replaced)):
         with pytest.raises(Unauthenticated):
-            with_rights(snapshot, CERTIFIED, 0.0)
+            with_current_rights(snapshot, CERTIFIED, 0.0)
 
 
 @pytest.mark.parametrize("snapshot", [state(building("t")), state(building(), team()), state(building("t"), team("u"))])
 def test_a_source_does_not_pass_to_another_owner(snapshot: Snapshot) -> None:
     with pytest.raises(FailedPrecondition, match="team has changed"):
-        with_rights(snapshot, CERTIFIED, 0.0)
+        with_current_rights(snapshot, CERTIFIED, 0.0)
 
 
 def test_each_build_has_a_memory_limit_unless_an_administrator_removed_it() -> None:

@@ -85,7 +85,7 @@ def test_spellings_of_urls(text: str, expected: SourceSpec) -> None:
 def test_submodules_come_only_from_the_followed_server(followed: str, written: str, fetched: str | None) -> None:
     remote = parse_remote(followed)
     assert remote
-    sibling = remote.sibling(written)
+    sibling = remote.submodule_remote(written)
     assert (sibling.url if sibling else None) == fetched
 
 

@@ -8,7 +8,7 @@ from swarm.identity.peers import LOCAL_PEER
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api import overview
-from orchestrator.core.controllers.progress import TaskCounts
+from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.features import findings
 from orchestrator.features.findings.cluster import nodes
@@ -34,7 +34,7 @@ def status(faults: Faults, caller: Any = LOCAL_PEER) -> set[str]:
 @pytest.mark.parametrize(
     ("owner", "function", "name"),
     [
-        (TaskCounts, "of", "bad"),
+        (TaskCounter, "of", "bad"),
         (nodes, "node_state_finding", "bad"),
         (volumes, "_unusable_volume_finding", "bad"),
         (findings, "fitness_findings", ""),

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.dispatcher.liveness import Liveness
+from orchestrator.core.dispatcher.liveness import HeartbeatDeadlines
 from orchestrator.core.store.history import EventHistory
 from orchestrator.features.findings.observer import FIRST_REPORTS, Observer
 from orchestrator.features.findings.teams import member_of, visible_findings
@@ -19,7 +19,7 @@ async def test_status_does_not_know_until_each_node_has_reported_or_is_down() ->
     snapshot = swarm(types.Cluster(id="c"), *three(), service(), task("t", types.TASK_STATE_RUNNING))
     consensus = Mock(status=lambda: managers("m1", "m2", "m3").consensus)
     observer = Observer(Mock(snapshot=lambda: snapshot, history=EventHistory()), consensus, ManualClock(NOW))
-    liveness = Liveness(1.0, 0.0)
+    liveness = HeartbeatDeadlines(1.0, 0.0)
     liveness.set_first_deadlines(["m1", "m2"])
     watching = asyncio.create_task(observer.watch_start(liveness.has_heard_from_all_nodes))
     liveness.record_heartbeat("m1", 60.0)

@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes import system as service
 from orchestrator.features.findings.network.encryption import STEP_TIMEOUT, encryption_findings, mesh_progress
-from orchestrator.features.findings.network.paths import path_findings, reported_paths
+from orchestrator.features.findings.network.paths import blocked_path_findings, reported_blocked_paths
 from tests.support.snapshots.findings import NOW, kinds, node, swarm
 
 STEADY = 4
@@ -85,7 +85,7 @@ def test_an_ipv6_tunnel_address_needs_an_encrypted_swarm_and_is_no_closed_port()
     plain = swarm(cluster(enabled=False, mesh=False), *members)
     (found,) = encryption_findings(plain, NOW)
     assert found.problem.endswith(": w1") and found.advice == "swarmctl swarm update --encrypted"
-    (found,) = path_findings(plain, reported_paths(plain, NOW))
+    (found,) = blocked_path_findings(plain, reported_blocked_paths(plain, NOW))
     assert "10.1.0.3:4789/udp" in found.problem
     assert not list(encryption_findings(swarm(cluster(), *members), NOW))
 
@@ -97,7 +97,7 @@ def test_status_names_the_ports_of_wireguard_once_for_a_node_that_is_cut_off() -
         w3.description.closed_paths.add(node_id=one.id, port=4789, protocol=types.PORT_PROTOCOL_UDP)
     ingress = types.Network(id="i", spec=types.NetworkSpec(name="ingress", ingress=True), encrypted=True)
     snapshot = swarm(cluster(), ingress, *members)
-    (found,) = path_findings(snapshot, reported_paths(snapshot, NOW))
+    (found,) = blocked_path_findings(snapshot, reported_blocked_paths(snapshot, NOW))
     assert (found.name, found.problem) == ("w3", "has no WireGuard handshake with m1, w1, w2")
     assert "7947 and 7948" in found.advice and "4789" not in str(found)
 

@@ -9,9 +9,9 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.diagnosis import partners
 from orchestrator.api.nodes.paths import closed_paths
-from orchestrator.core.queries.tunnels import SETTLED
+from orchestrator.core.queries.tunnels import TUNNEL_SETTLE_TIME
 from orchestrator.features.findings import all_findings
-from orchestrator.features.findings.network.paths import path_findings
+from orchestrator.features.findings.network.paths import blocked_path_findings
 from tests.support.snapshots.findings import NOW, managers, node, service, swarm, task
 
 
@@ -39,7 +39,7 @@ async def diagnosed(
 
     ids = sorted(snapshot.nodes.ids())
     closed = await closed_paths(snapshot, chosen or ids, partners(ids, chosen or ids), connect)
-    return [f"{one.name} {one.problem}" for one in path_findings(snapshot, closed)]
+    return [f"{one.name} {one.problem}" for one in blocked_path_findings(snapshot, closed)]
 
 
 async def test_one_cause_is_one_finding_with_sender_address_and_port() -> None:
@@ -95,7 +95,7 @@ def test_status_leaves_out_nodes_that_are_down_or_have_just_returned() -> None:
         )
         sender.description.closed_paths.add(node_id="removed", port=7946, error="timed out")
     assert problems() == ["cannot be reached at 10.0.0.3:4789/udp from m1, w1 (no answer)"]
-    w1.status.since.CopyFrom(timestamp(NOW - SETTLED / 2))
+    w1.status.since.CopyFrom(timestamp(NOW - TUNNEL_SETTLE_TIME / 2))
     assert problems() == ["cannot be reached at 10.0.0.3:4789/udp from m1 (no answer)"]
     w2.status.state = types.NODE_STATE_DOWN
     assert problems() == []

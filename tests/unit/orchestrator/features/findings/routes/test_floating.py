@@ -9,9 +9,9 @@ from swarm.specs.https.proxies import check_proxy_spec, parse_floating_address
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
-from orchestrator.core.queries.floating import election_of
+from orchestrator.core.queries.floating import floating_address_election
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.features.findings.routes.floating import floating_findings
+from orchestrator.features.findings.routes.floating import floating_address_findings
 
 ADDRESSES = ["192.0.2.100", "2001:db8::100"]
 
@@ -42,25 +42,25 @@ def swarm_of(*nodes: str, labels: dict[str, str] | None = None) -> Snapshot:
     ],
 )
 def test_none_or_several_holders_are_one_problem(nodes: list[str], expected: list[tuple[str, str]]) -> None:
-    assert [(each.kind, each.severity) for each in floating_findings(swarm_of(*nodes))] == expected
+    assert [(each.kind, each.severity) for each in floating_address_findings(swarm_of(*nodes))] == expected
 
 
 def test_an_address_without_a_route_is_no_problem_before_the_first_service() -> None:
     cluster = types.Cluster(id="c", spec=types.ClusterSpec(proxy=ProxySpec(addresses=ADDRESSES)))
     new = Snapshot().with_changes([Create(cluster), Create(proxy_node(1))])
-    assert [each.severity for each in floating_findings(new)] == ["note"]
+    assert [each.severity for each in floating_address_findings(new)] == ["note"]
     used = new.with_changes([Create(types.Service(id="s", spec=types.ServiceSpec(name="web")))])
-    assert [each.severity for each in floating_findings(used)] == ["warning"]
+    assert [each.severity for each in floating_address_findings(used)] == ["warning"]
 
 
 def test_a_node_that_is_down_stays_a_candidate() -> None:
-    assert election_of(swarm_of("", "down", "nat")).candidates == ["192.0.2.1", "192.0.2.2"]
+    assert floating_address_election(swarm_of("", "down", "nat")).candidates == ["192.0.2.1", "192.0.2.2"]
 
 
 def test_a_swarm_on_standby_leaves_the_addresses_to_the_original() -> None:
     snapshot = swarm_of("", labels={RESTORED_LABEL: ""})
-    assert election_of(snapshot) is None
-    assert not list(floating_findings(snapshot))
+    assert floating_address_election(snapshot) is None
+    assert not list(floating_address_findings(snapshot))
 
 
 @pytest.mark.parametrize(

@@ -13,14 +13,14 @@ from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic
 
 from orchestrator.core.consensus import Leadership
 from orchestrator.core.store import Snapshot, Store
-from orchestrator.features.findings.finding import Failing
+from orchestrator.features.findings.finding import FailingService
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.routes.traffic import traffic_findings
 from tests.support.clock import ManualClock
 from tests.support.snapshots.findings import NOW, judged, running, swarm, task
 
 
-def is_reported(failing: Mapping[str, Failing]) -> bool:
+def is_reported(failing: Mapping[str, FailingService]) -> bool:
     return any(traffic_findings(running(), failing))
 
 
@@ -32,7 +32,7 @@ def answered(good: int, bad: int) -> Traffic:
 
 def history(*steps: Traffic) -> list[bool]:
     """Whether the service fails after each step. They are 100 seconds apart."""
-    failing: dict[str, Failing] = {}
+    failing: dict[str, FailingService] = {}
     return [is_reported(failing := judged(running(), step, failing, NOW + 100 * n)) for n, step in enumerate(steps)]
 
 

@@ -5,8 +5,8 @@ from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.core.volumes.homes import set_primary
-from orchestrator.features.findings.storage.comparisons import comparison_findings
+from orchestrator.core.volumes.primary_nodes import set_primary
+from orchestrator.features.findings.storage.comparisons import copy_checksum_findings
 from orchestrator.features.findings.storage.volumes import volume_findings
 from tests.support.snapshots.volume_findings import NOW, node, volume
 
@@ -28,7 +28,7 @@ def swarm(*objects) -> Snapshot:
 
 def found(*objects) -> list:
     snapshot = swarm(*objects)
-    return [*volume_findings(snapshot, NOW), *comparison_findings(snapshot, NOW)]
+    return [*volume_findings(snapshot, NOW), *copy_checksum_findings(snapshot, NOW)]
 
 
 def test_a_known_difference_is_a_problem_and_its_path_stays_text() -> None:
@@ -104,7 +104,7 @@ def test_a_comparison_is_overdue_after_a_week(days: dict, is_overdue: bool) -> N
 @pytest.mark.parametrize(("primary", "is_down"), [({"down": True}, False), ({"problem": "no room"}, False), ({}, True)])
 def test_it_is_not_overdue_while_no_copy_can_be_made(primary: dict, is_down: bool) -> None:
     copy = holder(down=is_down, finished_at=timestamp(NOW - 8 * DAY))
-    assert not list(comparison_findings(swarm(node("w1", **primary), copy, volume()), NOW))
+    assert not list(copy_checksum_findings(swarm(node("w1", **primary), copy, volume()), NOW))
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from swarm.v1.overview_pb2 import GetStatusResponse
 
 from orchestrator.cli.commands.swarm import upgrade
 from orchestrator.core.store import Create
-from orchestrator.features.findings.finding import Reading, finding
+from orchestrator.features.findings.finding import ExpressionResult, finding
 from orchestrator.features.findings.workloads.alerts import alert_findings
 from orchestrator.features.notifications.settling import problems_to_report
 from orchestrator.prometheus.counters import TaskCounters
@@ -49,7 +49,9 @@ async def test_without_monitoring_a_note_says_that_alerts_have_no_effect() -> No
 async def test_alerts_reach_the_webhook_but_neither_prometheus_nor_an_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
     world = await world_of(web := alerting("shop"), service(PROMETHEUS_SERVICE))
     snapshot = world.store.snapshot()
-    found = list(alert_findings(snapshot, {(web.id, f"alert-{name}"): Reading(firing_since=1) for name in "AB"}))
+    found = list(
+        alert_findings(snapshot, {(web.id, f"alert-{name}"): ExpressionResult(firing_since=1) for name in "AB"})
+    )
     assert len(problems_to_report(found)) == 2
     found.append(finding("service", "db", "crashing", "crashes", "wait"))
     page = manager_page(snapshot, world.log, 0, TaskCounters(), found, with_reasons=True)

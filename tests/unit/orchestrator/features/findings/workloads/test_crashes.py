@@ -7,7 +7,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.pace import HandoverLimiter
 from orchestrator.core.controllers.service_view import NodeCondition, Slot
-from orchestrator.core.services.crashes import crash_loop, crash_loop_began_at
+from orchestrator.core.services.crashes import crash_loop_began_at, find_crash_loop
 from tests.support.snapshots.findings import NOW, service, task
 
 
@@ -34,7 +34,7 @@ def slot(lived: float, codes: tuple[int, int], *, out_of_memory: bool = False, a
     ],
 )
 def test_two_crashes(tasks: list[types.Task], is_loop: bool) -> None:
-    assert (crash_loop(service(), tasks, NOW) is not None) == is_loop
+    assert (find_crash_loop(service(), tasks, NOW) is not None) == is_loop
 
 
 @pytest.mark.parametrize(("codes", "waits"), [((1, 1), False), ((1, 2), True)])

@@ -6,9 +6,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from agent.session.mirror import Mirror
-from agent.tasks.closed_ports import GRACE_PERIOD, ClosedPorts
+from agent.tasks.closed_ports import GRACE_PERIOD, ClosedPortScanner
 from orchestrator.core.dispatcher.assignments.endpoints import service_endpoints_of
-from orchestrator.features.findings.workloads.listeners import listener_findings
+from orchestrator.features.findings.workloads.listeners import not_listening_findings
 from tests.support.clock import ManualClock
 from tests.support.snapshots.findings import NOW, node, service, swarm, task
 
@@ -28,7 +28,9 @@ class Site:
         for port in tcp:
             self.service.published_ports.add(target_port=port, published_port=8000 + port)
         self.revision = types.ServiceRevision(id="r", service_id="db", spec=self.service.spec)
-        self.agent = ClosedPorts(self._mirror, lambda: {"t": 1}, lambda: self.sent.append(1), self.clock, self._read)
+        self.agent = ClosedPortScanner(
+            self._mirror, lambda: {"t": 1}, lambda: self.sent.append(1), self.clock, self._read
+        )
 
     def _read(self, _: int) -> list[types.Listener]:
         return [types.Listener(address=host, port=port) for host, port in map(split_address, self.sockets.split())]
@@ -45,7 +47,7 @@ class Site:
         await self.agent.check()
         host = node("m1")
         host.description.closed_tasks.extend(self.agent.reports)
-        return list(listener_findings(swarm(INGRESS, host, self.service, self.revision, self.task, *others)))
+        return list(not_listening_findings(swarm(INGRESS, host, self.service, self.revision, self.task, *others)))
 
 
 @pytest.mark.parametrize(

@@ -49,8 +49,8 @@ _PUBLIC_FIELDS = {
 def visible_snapshot(snapshot: Snapshot, caller: Peer) -> Snapshot:
     """The part of the state that the caller may see.
 
-    The result is only for reading. Responses must pass its cluster and its nodes through `hide_private`."""
-    return Sight(snapshot, caller).view() if is_team_member(caller) else snapshot
+    The result is only for reading. Responses must pass its cluster and its nodes through `hide_private_fields`."""
+    return VisibilityFilter(snapshot, caller).view() if is_team_member(caller) else snapshot
 
 
 def is_hidden_from(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
@@ -64,7 +64,7 @@ def is_hidden_from(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
 
     def has_object_in(state: Snapshot) -> bool:
         named = (state.table(kind).named(reference) for kind in OWNED_BY_NAME)
-        by_id = (state.table(kind).with_prefix(reference) for kind in OWNED_BY_NAME if len(reference) >= _MIN_ID)
+        by_id = (state.table(kind).with_id_prefix(reference) for kind in OWNED_BY_NAME if len(reference) >= _MIN_ID)
         of_task = state.services.named(reference.rpartition(".")[0])
         return bool(any(named) or of_task or state.services.with_domain(reference) or any(by_id))
 
@@ -88,7 +88,7 @@ def visible_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) ->
     return [id_ for id_ in ids or services.ids() if id_ in services] or None
 
 
-def hide_private(objects: Iterable[Cluster | Node], caller: Peer) -> None:
+def hide_private_fields(objects: Iterable[Cluster | Node], caller: Peer) -> None:
     """Clears all but the public fields of the objects if the caller is a team member.
 
     Most fields name the volumes, containers or certificates of others."""
@@ -100,7 +100,7 @@ def hide_private(objects: Iterable[Cluster | Node], caller: Peer) -> None:
         FieldMask(paths=_PUBLIC_FIELDS[type(obj)].split()).MergeMessage(whole, obj)
 
 
-class Sight:
+class VisibilityFilter:
     """Filters one snapshot down to the objects that one caller may see."""
 
     def __init__(self, snapshot: Snapshot, caller: Peer) -> None:

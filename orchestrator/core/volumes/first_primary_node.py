@@ -5,22 +5,22 @@ from swarm.v1.types_pb2 import Volume
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.volumes.contents import (
-    candidates,
-    is_current,
+    is_up_to_date,
+    known_contents,
 )
-from orchestrator.core.volumes.homes import (
-    possible_users,
+from orchestrator.core.volumes.primary_nodes import (
+    services_that_may_use,
     uses_volume,
     volumes_with_primary,
 )
 
 
-def first_primary(snapshot: Snapshot, volume: Volume) -> str:
+def find_first_primary(snapshot: Snapshot, volume: Volume) -> str:
     """The id of the node where tasks use the volume, or else of the only node with up-to-date files.
 
     Empty if there is none."""
-    found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
-    current = [each for each in found if each.is_own and is_current(each, found)]
+    found = [each for each in known_contents(snapshot, volume.spec.name) if not each.is_empty]
+    current = [each for each in found if each.is_own and is_up_to_date(each, found)]
     node_id = _node_of_newest_task(snapshot, volume)
     if not found or any(each.node_id == node_id for each in current):
         return node_id
@@ -32,7 +32,7 @@ def _node_of_newest_task(snapshot: Snapshot, volume: Volume) -> str:
     """The id of the node of the newest task that uses the volume. Empty if no task does."""
     users = [
         task
-        for service in (*possible_users(snapshot, volume.spec.name), *snapshot.services.being_removed())
+        for service in (*services_that_may_use(snapshot, volume.spec.name), *snapshot.services.being_removed())
         if uses_volume(snapshot, service, volume)
         for task in snapshot.tasks.of_service(service.id)
         if task.node_id in snapshot.nodes

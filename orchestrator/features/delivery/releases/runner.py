@@ -19,8 +19,14 @@ from swarm.concurrency.supervision import ROUTINE, Errors, Supervisor
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.threads import run_scan
-from orchestrator.features.delivery.releases.history import Commits, reap
-from orchestrator.features.delivery.releases.progression import RECHECK, Advance, advance, give_up, needs_leader
+from orchestrator.features.delivery.releases.history import Commits, remove_unused_files_and_stacks
+from orchestrator.features.delivery.releases.progression import (
+    RECHECK,
+    ReleaseStep,
+    advance,
+    fail_stuck_release,
+    needs_leader,
+)
 from orchestrator.stacks.states import is_finished
 
 log = logging.getLogger(__name__)
@@ -81,22 +87,22 @@ class ReleaseRunner:
             trace = None if isinstance(error, SwarmError) else error
             log.error("release %s cannot continue: %s", release_id, error, exc_info=trace)
             with suppress(SwarmError):  # the next attempt tries both again
-                await self._take_step(release_id, partial(give_up, error=error))
+                await self._take_step(release_id, partial(fail_stuck_release, error=error))
             return RECHECK
         return step.wait
 
-    async def _take_step(self, release_id: str, decide: Callable[..., Advance]) -> Advance:
+    async def _take_step(self, release_id: str, decide: Callable[..., ReleaseStep]) -> ReleaseStep:
         async with self.writing:
             snapshot = self.store.snapshot()
             if (release := snapshot.releases.get(release_id)) is None:
-                return Advance([])
+                return ReleaseStep([])
             with suppress(OutcomeUnknown, Unavailable):  # the managers have a problem, and the release has none
                 decide = partial(decide, release=release, now=self.clock.wall(), ids=self.ids)
                 step = await run_scan(snapshot, decide, about=release)
                 with acting_for(release.actor):
                     await self.commit(step.commits)
                 return step
-            return Advance([])
+            return ReleaseStep([])
 
     async def retry[T](
         self, work: Callable[[], Awaitable[T]], on: Errors = ROUTINE, backoff: Backoff = NODE_RETRIES
@@ -124,7 +130,9 @@ class ReleaseRunner:
         with self.store.changes(*watched) as watch:
             while True:
                 async with self.writing:
-                    decision = await run_scan(self.store.snapshot(), partial(reap, now=self.clock.wall()))
+                    decision = await run_scan(
+                        self.store.snapshot(), partial(remove_unused_files_and_stacks, now=self.clock.wall())
+                    )
                     with suppress(OutcomeUnknown, Unavailable):  # the next leader repeats it
                         await self.transactions.commit_in_parts(decision.changes)
                 await asyncio.sleep(IDLE_PAUSE)

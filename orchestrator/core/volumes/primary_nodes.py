@@ -36,18 +36,18 @@ from swarm.v1.types_pb2 import (
     VolumeHome,
 )
 
-from orchestrator.core.queries.advice import origin_of
-from orchestrator.core.queries.pods import main_of
+from orchestrator.core.queries.advice import origin_of_settings
+from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.queries.volumes import mount_pins_tasks
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.core.store.service_table import ServiceTable
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import (
-    Candidate,
-    candidates,
+    VolumeContents,
     contents_on_node,
     contents_reported_by,
-    is_current,
+    is_up_to_date,
+    known_contents,
     nodes_reporting_volume,
     sort_newest_first,
     terms_of,
@@ -93,24 +93,27 @@ def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", 
         if (
             (volume := snapshot.volumes.by_name(name)) is not None
             and volume.home.node_id
-            and not is_lost(snapshot, volume)
+            and not is_primary_lost(snapshot, volume)
         ):
             yield volume
 
 
 def _anonymous_volume_names(snapshot: Snapshot, service: str, slot: int) -> list[str]:
     found = snapshot.services.by_name(service) if slot else None
-    return [each.name for each in anonymous.required_by_slot(snapshot, found, slot)] if found else []
+    return [each.name for each in anonymous.anonymous_volumes_pinning_slot(snapshot, found, slot)] if found else []
 
 
 def has_slot_volumes(task: TaskSpec) -> bool:
     return any("{{" in mount.source for mount in task.container.mounts)
 
 
-def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
+def volumes_needed_together(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
     """Yields the volumes with a primary node that a task needs together: one list, or one for each slot."""
     spec = service.spec
-    return (list(volumes_with_primary(snapshot, spec.task, spec.name, slot)) for slot in slots_of(snapshot, service))
+    return (
+        list(volumes_with_primary(snapshot, spec.task, spec.name, slot))
+        for slot in slots_with_own_volumes(snapshot, service)
+    )
 
 
 def uses_volume(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
@@ -121,7 +124,7 @@ def uses_volume(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
     if (owner := owner_of_anonymous(name)) and name in _anonymous_volume_names(snapshot, spec.name, owner.slot):
         return True
     plain, templates = _mounted_volume_names(snapshot, service)
-    slots = slots_of(snapshot, service) if templates else ()
+    slots = slots_with_own_volumes(snapshot, service) if templates else ()
     return name in plain or any(name == in_slot(each, spec.name, slot) for each in templates for slot in slots)
 
 
@@ -135,23 +138,23 @@ def _mounted_volume_names(snapshot: Snapshot, service: Service) -> _MountedNames
     return known[service.id]
 
 
-def slots_of(snapshot: Snapshot, service: Service) -> list[int]:
+def slots_with_own_volumes(snapshot: Snapshot, service: Service) -> list[int]:
     """The numbers of the service's slots if their volumes may differ. Otherwise `[0]`, which stands for all slots."""
     differ = has_slot_volumes(service.spec.task) or snapshot.volumes.namesakes_of(service.spec.name)
     slots = snapshot.tasks.slots(service.id) if differ or anonymous.has_anonymous_data(snapshot, service) else ()
     return sorted({tasks[0].slot for _, tasks in slots}) or [0]
 
 
-def stops_service(primary: VolumeHome, service_id: str) -> bool:
+def must_stop_service(primary: VolumeHome, service_id: str) -> bool:
     """Whether a move or failover of the volume requires the service's tasks on the primary node to stop."""
     return primary.HasField("leaving_since") or (bool(primary.next_node_id) and service_id in primary.stopping_first)
 
 
-def users_of(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
-    return (each for each in possible_users(snapshot, volume.spec.name) if uses_volume(snapshot, each, volume))
+def services_using_volume(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
+    return (each for each in services_that_may_use(snapshot, volume.spec.name) if uses_volume(snapshot, each, volume))
 
 
-def possible_users(snapshot: Snapshot, name: str) -> list[Service]:
+def services_that_may_use(snapshot: Snapshot, name: str) -> list[Service]:
     """The services that may use a volume of this name, themselves or through a sidecar.
 
     Only indexes are read, because the control loop may ask for every volume."""
@@ -162,11 +165,11 @@ def possible_users(snapshot: Snapshot, name: str) -> list[Service]:
     found = list(filter(None, (*services.may_mount(name), *moving, services.get(owner.service_id) if owner else None)))
     if owner and owner.service_id not in services:
         found += (each for each in services if each.predecessor_id == owner.service_id)
-    mains = filter(None, (main_of(snapshot, each.id) for each in found))
+    mains = filter(None, (main_service_of(snapshot, each.id) for each in found))
     return list({each.id: each for each in (*found, *mains) if not each.removing}.values())
 
 
-def is_lost(snapshot: Snapshot, volume: Volume) -> bool:
+def is_primary_lost(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether the volume's primary node is down, was removed from the swarm, or no longer has the volume's files."""
     return has_lost(snapshot.nodes.get(volume.home.node_id), volume)
 
@@ -185,7 +188,7 @@ def describe_loss(snapshot: Snapshot, volume: Volume) -> str:
     return f"is on {primary}, which is {'down' if volume.home.node_id in snapshot.nodes else 'gone'}"
 
 
-def report_of(node: Node | None, volume: Volume) -> HeldVolume:
+def volume_report_of(node: Node | None, volume: Volume) -> HeldVolume:
     """What the node reports about the volume, or about its copy of it. Empty if it reports neither."""
     reports = (held for held in (node or Node()).description.volumes if held.volume_id in ("", volume.id))
     return next((held for held in reports if held.name == volume.spec.name), HeldVolume())
@@ -198,13 +201,15 @@ def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[CompleteCopy]:
     chosen = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} - {volume.home.node_id}
     nodes = (snapshot.nodes[node_id] for node_id in chosen if node_id in snapshot.nodes)
     found = {
-        node.id: CompleteCopy(node, held) for node in nodes if (held := report_of(node, volume)).HasField("contents_at")
+        node.id: CompleteCopy(node, held)
+        for node in nodes
+        if (held := volume_report_of(node, volume)).HasField("contents_at")
     }
     reports = (each for _, copy in sorted(found.items()) for each in contents_reported_by(copy.node, volume.spec.name))
     return [found[each.node_id] for each in sort_newest_first([each for each in reports if not each.is_own])]
 
 
-def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
+def other_volumes_in_copy_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes that are copied and fail over with this one. During a failover, some may have moved already."""
     return [each for each in snapshot.volumes.in_copy_set(volume.copy_set) if each.id != volume.id]
 
@@ -214,22 +219,25 @@ def max_recent_copy_age(volume: Volume) -> float:
     return max(MIN_RECENT_SECONDS, 2 * seconds_of(volume.spec.copies.every))
 
 
-def has_difference(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
+def has_wrong_files_in_copy(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
     """Whether checksums have shown wrong files in the node's copy of this volume, or of one that fails over with it."""
-    return any(report_of(node, each).comparison.differing for each in (volume, *others_in_set(snapshot, volume)))
+    return any(
+        volume_report_of(node, each).comparison.differing
+        for each in (volume, *other_volumes_in_copy_set(snapshot, volume))
+    )
 
 
 def copies_to_avoid(
     snapshot: Snapshot, volume: Volume, copy: CompleteCopy, copies: Sequence[CompleteCopy]
 ) -> list[CompleteCopy]:
     """The `copies` that should lose against `copy` even if they are slightly newer, because checksums showed wrong files."""
-    if has_difference(snapshot, volume, copy.node):
+    if has_wrong_files_in_copy(snapshot, volume, copy.node):
         return []
     until = seconds_of(copy.held.contents_at) + max_recent_copy_age(volume)
     return [
         each
         for each in copies
-        if has_difference(snapshot, volume, each.node)
+        if has_wrong_files_in_copy(snapshot, volume, each.node)
         and each.held.generation == copy.held.generation
         and seconds_of(each.held.contents_at) <= until
     ]
@@ -244,12 +252,15 @@ def newest_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
     avoided = {each.node.id for copy in reachable for each in copies_to_avoid(snapshot, volume, copy, reachable)}
     return min(
         reachable,
-        key=lambda copy: (bool(command_to_allow_node_for_users(snapshot, volume, copy.node)), copy.node.id in avoided),
+        key=lambda copy: (
+            bool(commands_to_allow_node_for_volume(snapshot, volume, copy.node)),
+            copy.node.id in avoided,
+        ),
         default=None,
     )
 
 
-def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> CompleteCopy | None:
+def default_copy_to_promote(snapshot: Snapshot, volume: Volume, node_id: str = "") -> CompleteCopy | None:
     """The copy that `volume promote` takes by default: the newest, or the one on `node_id`.
 
     None if the primary node is not lost. Also None if the copy lacks writes that exist elsewhere, for example in a
@@ -258,14 +269,14 @@ def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> Compl
     copy = (
         next((each for each in copies if each.node.id == node_id), None) if node_id else newest_copy(snapshot, volume)
     )
-    if copy is None or not is_lost(snapshot, volume):
+    if copy is None or not is_primary_lost(snapshot, volume):
         return None
-    found, kept = candidates(snapshot, volume.spec.name), {each.node.id for each in copies}
+    found, kept = known_contents(snapshot, volume.spec.name), {each.node.id for each in copies}
     others = [each for each in found if each.node_id not in ({volume.home.node_id} if each.is_own else kept)]
     avoided = [] if node_id else copies_to_avoid(snapshot, volume, copy, [each for each in copies if each.is_reachable])
     for choice in (copy, *avoided):  # an avoided copy may be the only one that has all writes of the latest backup
         reported = contents_on_node(found, choice.node.id, own=False)
-        if reported is not None and is_current(reported, others):
+        if reported is not None and is_up_to_date(reported, others):
             return choice
     return None
 
@@ -276,22 +287,24 @@ def command_to_allow_node(service: Service, node: Node) -> str:
     return swarmctl("service update --detach --constraint-rm {} {}", unmet, service.spec.name) if unmet else ""
 
 
-def command_to_allow_node_for_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+def commands_to_allow_node_for_volume(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     """The commands that remove the constraints which keep the volume's services off the node, or an empty string."""
-    return " && ".join(sorted(filter(None, (command_to_allow_node(each, node) for each in users_of(snapshot, volume)))))
+    return " && ".join(
+        sorted(filter(None, (command_to_allow_node(each, node) for each in services_using_volume(snapshot, volume))))
+    )
 
 
 def origin_of_constraints(snapshot: Snapshot, volume: Volume, node: Node) -> Origin:
     """Where the user must change the constraints that keep the volume's services off the node, such as in a stack's files."""
-    users = (each for each in users_of(snapshot, volume) if command_to_allow_node(each, node))
-    return max((origin_of(snapshot, each.spec.labels) for each in users), default=Origin())
+    users = (each for each in services_using_volume(snapshot, volume) if command_to_allow_node(each, node))
+    return max((origin_of_settings(snapshot, each.spec.labels) for each in users), default=Origin())
 
 
 def uncopied_sibling_volume(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     """The name of another volume of the same services that has no copies, and that a failover to `node` would lack.
 
     That volume is on the same primary node, but not on `node`. Empty if there is none."""
-    for service in users_of(snapshot, volume):
+    for service in services_using_volume(snapshot, volume):
         for mount in service.spec.task.container.mounts:
             declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
             holders = {each.id for each in nodes_reporting_volume(snapshot, mount.source)}
@@ -313,14 +326,14 @@ def set_primary(
     contents_at: Timestamp | None = None,
     *,
     keeps_own: bool = False,
-    given_up: Sequence[Candidate] = (),
+    given_up: Sequence[VolumeContents] = (),
 ) -> None:
     """Makes a node the volume's primary node. Changes `volume`.
 
     The volume gets a higher generation than all its known files. With `keeps_own`, the node uses its own volume and not
     its copy. `contents_at` is the time of the copy that takes over: 0 for an empty volume, and None if no writes are
     lost. The files in `given_up` are superseded."""
-    known = (each.contents.generation for each in candidates(snapshot, volume.spec.name, also=node_id))
+    known = (each.contents.generation for each in known_contents(snapshot, volume.spec.name, also=node_id))
     primary = VolumeHome(
         node_id=node_id,
         generation=max(volume.home.generation, 0, *known) + 1,
@@ -334,18 +347,18 @@ def set_primary(
         primary.comparison.CopyFrom(_last_checksum_comparison(snapshot.nodes[node_id], volume))
     volume.home.CopyFrom(primary)
     if contents_at is not None:
-        note_rewind(volume, primary.contents_at)
+        record_rewind(volume, primary.contents_at)
 
 
 def _last_checksum_comparison(node: Node, volume: Volume) -> CopyComparison:
     """The result of the last checksum comparison of the node's copy, cut to a bounded size.
 
     The managers must store it, because the node stops reporting it when its copy becomes the volume."""
-    comparison = deepcopy(report_of(node, volume).comparison)
+    comparison = deepcopy(volume_report_of(node, volume).comparison)
     comparison.example, comparison.unreadable = comparison.example[: MAX_PATH + 1], ""
     return comparison
 
 
-def note_rewind(volume: Volume, to: Timestamp) -> None:
+def record_rewind(volume: Volume, to: Timestamp) -> None:
     """Records that the volume has gone back to its state at the time `to`, and has lost the later writes."""
     volume.rewind.CopyFrom(Rewind(to=to, at=volume.home.since))
