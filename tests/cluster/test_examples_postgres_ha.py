@@ -195,7 +195,7 @@ def test_the_proof_of_backups_only_reads_the_archive(shop: Shop) -> None:
     proof = ("--rehearse-only", "--from-backups", "--rehearse-check", CHECK)
     with shop.archive("http-request deny unless METH_GET"):
         assert "postgres has restored its data" in shop.deploy(*proof)
-    with shop.archive("http-request deny"), pytest.raises(CommandFailed, match="not proved"):
+    with shop.archive("http-request deny"), pytest.raises(CommandFailed, match="test of the backups has failed"):
         shop.deploy(*proof)
 
 

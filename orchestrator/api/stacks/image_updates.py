@@ -37,7 +37,7 @@ from orchestrator.features.delivery.releases.contents import capture_stack, serv
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
 from orchestrator.features.delivery.requests.ledger import RequestLedger
-from orchestrator.features.delivery.requests.states import awaits_files
+from orchestrator.features.delivery.requests.states import is_waiting_to_be_submitted
 from orchestrator.stacks.states import is_finished
 from orchestrator.validation.sources import DEFAULT_IMAGE_INTERVAL
 
@@ -181,7 +181,9 @@ def _has_other_request(snapshot: Snapshot, name: str) -> bool:
     """Whether a push or deployment is on its way, which an image update must not overtake. `status` names the wait."""
     ledger = RequestLedger(snapshot, name)
     held = (ledger.get(each.request) for each in open_rehearsals(snapshot, name))
-    return awaits_files(ledger.newest_push) or any(each.trigger != StackRequest.TRIGGER_IMAGE for each in held)
+    return is_waiting_to_be_submitted(ledger.newest_push) or any(
+        each.trigger != StackRequest.TRIGGER_IMAGE for each in held
+    )
 
 
 def _last_release(snapshot: Snapshot, source: Source) -> Release:

@@ -22,8 +22,8 @@ _PRIVATE_ENDINGS = (
 def acme_directory_url(spec: AcmeSpec, *, in_lab: bool) -> str:
     """Returns the URL of the swarm's ACME authority, or "" if it has none.
 
-    A lab (a test swarm on one machine) never uses a public authority, even if it was restored from the snapshot of a
-    real swarm."""
+    A lab (a test swarm on one machine) never uses a public authority, even if it was restored from the backup of a real
+    swarm."""
     url = spec.directory or LETS_ENCRYPT
     return "" if url == OFF or (in_lab and not is_private_host(issuer_host(url))) else url
 

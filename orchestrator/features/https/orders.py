@@ -1,9 +1,8 @@
 """Decides when to check a domain and when to order its certificate, and records the results. Pure.
 
-An *order* asks the ACME authority for a certificate. A *check* is our own test that the domain leads to this swarm. The
-first order of a domain needs a check that passed after the order became due. A renewal that is due goes ahead despite a
-failed check, because the check can be wrong. Checks do not use up the authority's rate limits, so a failed check is
-repeated within a minute.
+An *order* asks the ACME authority for a certificate. A *check* is our own test that the domain leads to this swarm. A
+domain's first order waits until a fresh check has passed. A renewal that is due goes ahead despite a failed check, because
+the check can be wrong. Checks do not use up the authority's rate limits, so a failed check is repeated within a minute.
 
 A failed order is retried with backoff. Each order is stored before it starts, so the rate limits include it even if the
 leader dies. The next leader then simply orders again.
@@ -106,7 +105,7 @@ def due_domains(snapshot: Snapshot, checked: Mapping[str, float], busy: Collecti
 
 
 def _may_order_despite_failed_check(certificate: SiteCertificate, now: float) -> bool:
-    """Whether a certificate of an ACME authority is due for renewal, or at least one address of the domain has passed."""
+    """Whether to order anyway: the current ACME certificate is due for renewal, or some address has passed the check."""
     must_renew = certificate.issuer != INTERNAL and seconds_of(certificate.renew_at) <= now
     return must_renew or certificate.check.kind == DEAD_ADDRESS
 
@@ -121,8 +120,8 @@ def _is_renewal(certificate: SiteCertificate) -> bool:
 
 
 def record_check_result(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
-    """Writes the result of a domain's check into the certificate. If a problem is gone, a failed order is retried at
-    once."""
+    """Writes the result of a domain's check into the certificate. If an earlier problem is gone, a failed order becomes due
+    at once."""
     certificate.registered_domain = result.registered_domain or certificate.registered_domain
     if result.HasField("problem"):
         _set_problem(certificate.check, result.problem, now)

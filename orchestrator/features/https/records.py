@@ -1,4 +1,4 @@
-"""The leader's task that keeps only healthy proxies in the DNS records of the names of `--proxy-dns`.
+"""The leader's task that keeps only healthy proxies in the DNS records of the host names given with `--proxy-dns`.
 
 It checks each proxy with an HTTP request, as a client would. The node's state would not be enough, because a proxy still
 serves while the node's `swarmd` is down.

@@ -33,8 +33,8 @@ class CertificateState:
 
 
 def certificate_state(snapshot: Snapshot, route: Route, now: float) -> CertificateState:
-    """Returns the state of a domain's certificate. Of the domain's routes, `route` must be the one that chooses the
-    certificate."""
+    """Returns the state of a domain's certificate. If the domain has several routes, `route` must be the one whose
+    certificate settings apply."""
     if route.certificate.name:
         return _state_from_secret(snapshot, route.domain, route.certificate, now)
     certificate = certificate_in_use(snapshot, route.domain)

@@ -70,7 +70,7 @@ def _mark_in_use(certificate: SiteCertificate, issuer: str, settings_digest: str
 
 def _retire_certificate(stored: SiteCertificate, now: float) -> list[Change]:
     """Marks a certificate that no route needs as unused. Removes it once it has expired, or at once for a `.invalid`
-    domain."""
+    domain, which is only for tests."""
     if seconds_of(stored.expires_at) <= now or stored.spec.name.endswith(THROWAWAY_ENDING):
         return [Remove(kinds.SITE_CERTIFICATE, stored.id)]
     if not stored.in_use:
@@ -110,7 +110,7 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
 
 
 def certificate_routes(snapshot: Snapshot) -> dict[str, Route]:
-    """Maps each domain to the route that chooses its certificate.
+    """Maps each domain to the one of its routes whose certificate settings apply.
 
     A route that names a certificate or an issuer wins over the others."""
     routes = (route for service in services_with_routes(snapshot) for route in service.spec.routes)

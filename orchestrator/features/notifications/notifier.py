@@ -119,7 +119,7 @@ class Notifier:
     async def run(self) -> None:
         """Reports problems until cancelled."""
         receivers: dict[str, _Receiver] = {}
-        rounds = self._check_timer(kinds.CLUSTER, kinds.TEAM)
+        rounds = self._timer_for_checks(kinds.CLUSTER, kinds.TEAM)
         while True:
             self.observer.undelivered = {each.team: each.failure for each in receivers.values() if each.failure}
             await rounds.wait()
@@ -129,9 +129,9 @@ class Notifier:
                 findings = await self.observer.findings()
                 async with asyncio.TaskGroup() as group:
                     for receiver in due:
-                        group.create_task(self._notify(receiver, findings))
+                        group.create_task(self._notify_of_changes(receiver, findings))
 
-    def _check_timer(self, *owners: Kind[Any]) -> Rounds:
+    def _timer_for_checks(self, *owners: Kind[Any]) -> Rounds:
         """Returns the timer for the regular checks.
 
         It sleeps while no object of these kinds (cluster, team) has a webhook."""
@@ -143,7 +143,7 @@ class Notifier:
             return before
         return _Receiver(team, stored.url, {key_of(each): each for each in stored.notices}, _BACKOFF.delays(self.rng))
 
-    async def _notify(self, receiver: _Receiver, findings: Sequence[Finding]) -> None:
+    async def _notify_of_changes(self, receiver: _Receiver, findings: Sequence[Finding]) -> None:
         snapshot = self.store.snapshot()
         if receiver.team:
             seen = partial(visible_findings, findings=findings, caller=member_of(receiver.team), now=self.clock.wall())
@@ -191,7 +191,7 @@ class Notifier:
             await self.transactions.update(decide)
         except SwarmError as error:
             raise_if_cancelled()
-            log.warning("could not record that a notification was sent: %s", error)
+            log.warning("could not record that a notification was sent, so a new leader may repeat it: %s", error)
 
     # ------------------------------------------------------------------------------------------ on every manager
 
@@ -200,7 +200,7 @@ class Notifier:
 
         Of the managers that reach each other, only the one with the lowest node id reports the loss."""
         since, reported = self.clock.monotonic(), False
-        rounds = self._check_timer(kinds.CLUSTER)
+        rounds = self._timer_for_checks(kinds.CLUSTER)
         while True:
             await rounds.wait()
             cluster, status, now = self.store.snapshot().cluster, self.consensus.status(), self.clock.monotonic()

@@ -20,7 +20,7 @@ MAX_NOTICES = 200
 def problems_to_report(findings: Iterable[Finding]) -> dict[Key, Finding]:
     """Returns the findings to notify of, by key: the first `MAX_NOTICES` problems, which are the most urgent.
 
-    Notes, and findings about the notifications themselves, are left out."""
+    Findings that only inform (`note`), and those about the notifications themselves, are left out."""
     found: dict[Key, Finding] = {}
     for finding in findings:
         if not finding.note and finding.kind != "notifications" and len(found) < MAX_NOTICES:
@@ -35,7 +35,7 @@ class ProblemChanges(NamedTuple):
 
 @dataclass
 class Debouncer:
-    """Remembers since when each problem has been new or resolved without the receiver being notified."""
+    """Delays notifications: it remembers when each problem appeared or was resolved, until the webhook is told of that."""
 
     _since: dict[Key, float] = field(default_factory=dict)
 

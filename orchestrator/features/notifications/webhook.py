@@ -52,7 +52,7 @@ async def post(url: str, body: bytes, timeout: float = TIMEOUT) -> None:
     except TimeoutError:
         raise Unavailable(f"{redacted_url(url)} did not answer within {timeout:g} s") from None
     except http.NotHttp:
-        raise Unavailable(f"{redacted_url(url)} does not speak HTTP") from None
+        raise Unavailable(f"{redacted_url(url)} does not speak HTTP; check the scheme and the port") from None
     except http.HttpError as error:
         raise Unavailable(f"{redacted_url(url)} cannot be reached: {error}") from None
     if 300 <= response.status < 400:

@@ -154,7 +154,7 @@ async def test_no_process_outlasts_the_manager() -> None:
     (held, inherited), (ours, theirs), box = os.pipe(), socket.socketpair(), Sandbox("git.test", 1, [])
     with ours, theirs:
         ours.sendall(box._launch_settings_json("probe"))
-        process = await box._start(theirs.fileno(), inherited)
+        process = await box._start_launcher(theirs.fileno(), inherited)
         reading = asyncio.create_task(box._communicate(process, b'{"hangs": true}'))
         await until(lambda: b"detached" in box.output)
     await check_all_exit(held, inherited)

@@ -232,7 +232,7 @@ def test_a_database_that_is_not_restored_is_not_proved(
 ) -> None:
     world.fails = lambda spec: spec.task.container.args == ["fail"]
     error = world.error_of(with_backups(world, restore), PROOF)
-    assert not error if is_proved else "not proved" in error and "_db" in error, error
+    assert not error if is_proved else "test of the backups has failed" in error and "_db" in error, error
     assert bool(world.tasks_of("db")) == is_proved
     if is_proved:
         assert "  a restore of shop_data: it has no backups" in world.snapshot.releases.rehearsals_of("shop")[-1].steps

@@ -56,9 +56,10 @@ class RouteVerdict(NamedTuple):
 
 
 def checkable_routes(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[types.ServiceSpec, types.RouteCheck]]:
-    """Maps the host and path of each route that leads to tasks to its service's spec and its HTTP check.
+    """Returns the service spec and the HTTP check of each route, by the route's host and path.
 
-    If two specs have the same route, the later one wins."""
+    Redirects and closed routes are left out, because they reach no task. If two specs have the same route, the later one
+    wins."""
     found = {}
     for spec in specs:
         for route in spec.routes:
@@ -69,8 +70,7 @@ def checkable_routes(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[type
 
 
 def _routes_to_check(snapshot: Snapshot, rehearsal: Release) -> Iterator[tuple[str, types.Service, types.RouteCheck]]:
-    """Yields the routes of the version that has just started on the clone, each with the clone's service and its
-    check."""
+    """Yields the routes of the version that has just started on the clone, each with its service and its HTTP check."""
     state, release = rehearsal.rehearsal, stages.current_stage_release(snapshot, rehearsal)
     if state.stage not in stages.START_STAGES or not (has_served(release) and is_finished(release)):
         return
@@ -125,7 +125,7 @@ def judge_routes(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, i
         )
 
 
-def judge_unready_services(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[RouteVerdict]:
+def unready_service_verdicts(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[RouteVerdict]:
     """Yields a verdict for each service of the clone that has not converged.
 
     A release judges only the services that it changes, but its migration may break the others."""
@@ -154,7 +154,8 @@ def record_route_statuses(state: Rehearsal, judged: Iterable[RouteVerdict]) -> N
     """Records in `state` the HTTP status of each route before the update, and which of the failed routes succeed after the
     rollback.
 
-    If a route succeeds then, the rollback works for it. Its failure had another cause, such as a network outage."""
+    A route that failed before the update, but succeeds after the rollback, shows that the rollback works. Its first failure
+    had another cause, such as a network outage."""
     statuses = {each.route: each.status for each in judged}
     if state.stage == Rehearsal.STAGE_PREVIOUS:
         state.answers.update(statuses)

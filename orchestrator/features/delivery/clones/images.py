@@ -1,8 +1,8 @@
-"""Decides which images are removed together with a clone or an expired stack, from the swarm and from each node. Pure.
+"""Decides which images are removed together with a temporary stack: a clone, or a stack with `--expires`. Pure.
 
 These are the images that the stack's deployments have built. The stack records their names, and also their digests,
-because the next build takes over the name. An image stays if it has another name, or if anything else in the swarm uses
-it.
+because the next build takes over the name. An image stays if it has another name, or if anything else in the swarm uses it.
+The *catalog* lists the images that the swarm stores itself, without a registry.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -27,8 +27,8 @@ def record_built_images(
 ) -> None:
     """Records in `stack` the names and digests of the images that a deployment has built.
 
-    `built` has the names of the images that the client has built. Only those tagged with the stack's name are
-    recorded."""
+    `built` has the names of the images that the client has built. Only those whose tag is the stack's name are recorded,
+    because other stacks may share the rest."""
     used = (each for spec in specs for each in image_users(spec.task) if each.image in built)
     for container in used:
         if split_reference(container.image).tag != stack.spec.name:
@@ -51,7 +51,7 @@ def next_image_removals(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]
     return [Remove(kinds.IMAGE, each.id) for each in images if not (each.names or catalog.is_used(snapshot, each))]
 
 
-def removable_images(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[ImageInfo]) -> Iterator[str]:
+def images_to_remove_from_node(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[ImageInfo]) -> Iterator[str]:
     """Yields the image names and ids that a node must remove once the stack has no services.
 
     `stored` has the node's images."""

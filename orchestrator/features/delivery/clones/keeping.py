@@ -82,10 +82,10 @@ class CloneKeeper:
     async def run(self, supervisor: Supervisor) -> None:
         """Runs the jobs of clones and rehearsals until it is cancelled."""
         await run_jobs(
-            self.runner.store, (kinds.STACK, kinds.RELEASE, kinds.CLUSTER, kinds.NODE), self._jobs, supervisor
+            self.runner.store, (kinds.STACK, kinds.RELEASE, kinds.CLUSTER, kinds.NODE), self._due_jobs, supervisor
         )
 
-    def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
+    def _due_jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         now = self._now()
         for stack in snapshot.table(kinds.STACK):
             name = f"clones and expiry of stack {stack.spec.name}"
@@ -114,7 +114,7 @@ class CloneKeeper:
     async def _run_step(self, id_: str, step: Callable[[str], Awaitable[None]]) -> None:
         """Runs `step` for a stack or rehearsal, and retries it after a SwarmError. Then waits until the next step may be
         due."""
-        report = partial(log.info, "a step for the stack or rehearsal %s is repeated: %s", id_)
+        report = partial(log.info, "work on the temporary stack or rehearsal %s has failed, and is retried: %s", id_)
         backoff = replace(NODE_RETRIES, attempts=None)
         with self.runner.store.changes(kinds.STACK, kinds.RELEASE, kinds.SERVICE, kinds.NODE) as watch:
             await keep_trying(partial(step, id_), report, rng=self.runner.rng, backoff=backoff, on=(SwarmError,))
@@ -134,7 +134,7 @@ class CloneKeeper:
         try:
             await self.runner.retry(partial(self._advance_rehearsal, id_), on=(Exception,))
         except Exception as error:
-            log.exception("rehearsal %s cannot continue", id_)
+            log.exception("rehearsal %s is marked as failed, because its next step keeps failing", id_)
             await self.runner.write(partial(rehearsals.fail_stuck_rehearsal, id_=id_, error=error))
 
     async def _advance_rehearsal(self, id_: str) -> None:
@@ -213,7 +213,7 @@ class CloneKeeper:
         backups: Mapping[str, Backup],
         is_alone: bool,
     ) -> str:
-        """Has one node copy or restore its volumes of the clone. Returns a line for the report."""
+        """Asks one node to copy or restore the clone's volumes that belong on it. Returns a line for the report."""
         volumes = [each for each in stack.copy.volumes if each.node_id == node.id]
         start, has_waited = "  " if is_alone else f"  {node_name(node)}: ", False
 
@@ -223,7 +223,7 @@ class CloneKeeper:
                 has_waited = True
                 await barrier.wait()
             elif not has_waited:  # a slow write would keep containers frozen
-                await self._add_report_line(stack.id, start + _progress_text(progress))
+                await self._add_report_line(stack.id, start + _copy_progress_text(progress))
 
         what = "Restoring the newest backup of" if stack.copy.from_backups else "Copying"
         await self._add_report_line(
@@ -242,8 +242,8 @@ class CloneKeeper:
             async with asyncio.timeout(REPORT_TIMEOUT):
                 while not all(self._node_reports_volume(node.id, each.name) for each in volumes):
                     await watch.next()
-                return start + _result_text(made, self._now())
-        raise Unavailable(f'node "{node_name(node)}" does not report the new volumes')
+                return start + _copy_result_text(made, self._now())
+        raise Unavailable(f'node "{node_name(node)}" has not confirmed the new volumes in time; check it and try again')
 
     async def _add_report_line(self, stack_id: str, line: str) -> None:
         await self._change_stack(stack_id, lambda snapshot, stored: [_add_report_lines(snapshot, stored, line)])
@@ -293,14 +293,14 @@ class CloneKeeper:
             if error is not None:
                 raise error
         if absent := removal.down_nodes_with_data(snapshot, stack):
-            raise Unavailable(f'node "{node_name(absent[0])}" is down')
+            raise Unavailable(f'the removal waits until node "{node_name(absent[0])}" is back, or is removed')
         await self._change_stack(stack_id, lambda _, stored: [[Remove(kinds.STACK, stored.id)]])
 
     async def _remove_from_node(self, stack: stacks.Stack, node: Node) -> None:
         await self.nodes.remove_volumes(node, partial(removal.owns_volume, stack))
         if stack.images:
             await self.nodes.remove_images(
-                node, lambda stored: images.removable_images(self._snapshot(), stack, stored)
+                node, lambda stored: images.images_to_remove_from_node(self._snapshot(), stack, stored)
             )
 
     # --------------------------------------------------------------------------------------------------------- parts
@@ -346,12 +346,12 @@ def _add_report_lines(snapshot: Snapshot, stack: stacks.Stack, *lines: str) -> l
     return [Update(report) for report in reports]
 
 
-def _progress_text(made: node_pb2.CloneVolumesResponse) -> str:
+def _copy_progress_text(made: node_pb2.CloneVolumesResponse) -> str:
     copied = wording.memory(made.copied_bytes)
     return f"{copied} of {wording.memory(made.size_bytes)}" if made.size_bytes else f"{copied} so far"
 
 
-def _result_text(made: node_pb2.CloneVolumesResponse, now: float) -> str:
+def _copy_result_text(made: node_pb2.CloneVolumesResponse, now: float) -> str:
     size = wording.memory(made.size_bytes) + (" as reflinks" if made.shares_blocks else "")
     if made.HasField("contents_at"):
         return f"{size}, which is {wording.duration(max(0, round(now - seconds_of(made.contents_at))))} old"

@@ -19,10 +19,10 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.usage import tasks_by_node_and_volume
 from orchestrator.features.delivery.releases.contents import service_named
 
-NOT_PROVED = "the backups are not proved"
+NOT_PROVED = "the test of the backups has failed"
 
 
-def check_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequence[types.ServiceSpec]) -> None:
+def check_databases_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequence[types.ServiceSpec]) -> None:
     """Raises SwarmError if nothing can be restored, or if a database would start empty in the clone.
 
     `specs` are the services of the stack that is cloned."""
@@ -32,14 +32,14 @@ def check_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequence[types
         service = service_named(snapshot, spec.name)
         if service is None or spec.clone.HasField("restore") or not is_database(snapshot, service):
             continue
-        if lacking := unrestored_data(clone, spec):
+        if lacking := data_without_backups(clone, spec):
             raise DeadlineExceeded(
                 f"{NOT_PROVED}: database {spec.name} has data in {min(lacking)}, which has no backups; "
                 "give that `x-backups`, or the service `x-clone.restore`, and release that change first"
             )
 
 
-def unrestored_data(clone: StackCopy, spec: types.ServiceSpec) -> set[str]:
+def data_without_backups(clone: StackCopy, spec: types.ServiceSpec) -> set[str]:
     """Returns the volumes or host paths of a service that neither a backup nor its command `x-clone.restore`
     restores."""
     return set() if spec.clone.restore.args else _data_locations(spec) - {volume.source for volume in clone.volumes}
@@ -67,7 +67,10 @@ def check_restored_volumes_used(snapshot: Snapshot, clone: StackCopy) -> None:
     for volume in clone.volumes:
         if (volume.node_id, volume.name) not in used and any(name == volume.name for _, name in used):
             place = snapshot.nodes.name_of(volume.node_id)
-            raise FailedPrecondition(f"{volume.name} was restored on {place}, but its service started on another node")
+            raise FailedPrecondition(
+                f"the backup of {volume.name} was not tested: it was restored on {place}, "
+                "but its service started on another node"
+            )
 
 
 def _data_locations(spec: types.ServiceSpec) -> set[str]:

@@ -2,8 +2,7 @@
 
 The clone goes through stages: it starts the previous release, updates to the new one, and rolls back. A stage passes if its
 tasks come up and stay up, and its routes answer with acceptable HTTP statuses. A rehearsal is stored as a `Release` with
-the field `rehearsal`. The transaction that ends a rehearsal also updates its deployment request. `removal` then removes the
-clone.
+the field `rehearsal`. The module `removal` removes the clone after the rehearsal has ended.
 """
 
 from collections.abc import Callable, Mapping
@@ -28,9 +27,9 @@ from orchestrator.features.delivery.clones import proofs, removal, reports, stag
 from orchestrator.features.delivery.clones.answers import (
     RouteVerdict,
     judge_routes,
-    judge_unready_services,
     record_route_statuses,
     routes_broken_before_update,
+    unready_service_verdicts,
 )
 from orchestrator.features.delivery.clones.volumes import check_stack_name_unused, plan_clone_volumes
 from orchestrator.features.delivery.releases import beginning, candidates
@@ -92,7 +91,7 @@ def begin_rehearsal(
         snapshot, name, clone, [*first.services, *second.services], is_member=bool(made.team)
     )
     if clone.from_backups:
-        proofs.check_restorable(snapshot, clone, previous.services)
+        proofs.check_databases_restorable(snapshot, clone, previous.services)
         if not state.is_scheduled:
             trial = beginning.deploy(snapshot, stack, candidates.release_options_of(made), now, ids=ids)
             state.is_unchanged = not trial.is_new
@@ -203,7 +202,7 @@ def _judge_current_stage(
     if state.stage == Rehearsal.STAGE_PREVIOUS and state.spec.from_backups:
         proofs.check_restored_volumes_used(snapshot, stack_named(snapshot, state.copy).copy)
     judged = list(judge_routes(snapshot, rehearsal, answers))
-    problems = [*(each for each in judged if each.is_wrong), *judge_unready_services(snapshot, rehearsal, now)]
+    problems = [*(each for each in judged if each.is_wrong), *unready_service_verdicts(snapshot, rehearsal, now)]
     wrong = max(problems, key=lambda each: each.deadline, default=None)
     if wrong and now < wrong.deadline:
         if (line := f"  waiting, because {wrong.text}") not in rehearsal.steps[-MAX_REASONS:]:
@@ -221,8 +220,9 @@ def _judge_current_stage(
 def _handle_failed_stage(snapshot: Snapshot, rehearsal: Release, wrong: RouteVerdict | None) -> None:
     """Records why the current stage has failed. `wrong` is the route or service that failed it, if there is one.
 
-    The rehearsal continues if only the previous release fails before the update. If the rollback fails, the rehearsal
-    ends with that result. Any other failure raises DeadlineExceeded."""
+    If the previous release fails before the update, the rehearsal continues, because the new release may fix that. If the
+    rollback fails, the rehearsal ends with the result that there is no way back. Any other failure raises
+    DeadlineExceeded."""
     state = rehearsal.rehearsal
     reason = wrong.text if wrong else reports.failure_reason(snapshot, rehearsal)
     if state.stage == Rehearsal.STAGE_PREVIOUS_CHECK:  # usual if only the new release has the check's script
@@ -246,8 +246,8 @@ def _handle_failed_stage(snapshot: Snapshot, rehearsal: Release, wrong: RouteVer
 def _end_restore_stage(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
     """Ends the restore stage, and begins the next one. Does nothing until the nodes report the restored volumes.
 
-    The restore commands could connect anywhere. This restricts the clone's egress again before any of its services
-    exists."""
+    In that stage, the user's commands (`x-clone.restore`) fetch backups, and may connect to any address. So this function
+    restricts the clone's outgoing connections again, before any of its services exists."""
     state = rehearsal.rehearsal
     stack = copy_of(stack_named(snapshot, state.copy))
     stack.copy.egress[:] = state.spec.egress
@@ -282,11 +282,11 @@ def _check_can_continue(snapshot: Snapshot, rehearsal: Release, now: float) -> N
     if clone.copy.error:
         raise Unavailable(clone.copy.error)
     if clone.removing or not stages.current_stage_release(snapshot, rehearsal).id:
-        raise Conflict(f"another command removed stack {state.copy}")
+        raise Conflict(f"another command removed stack {state.copy}, the clone of this rehearsal")
     if not stages.previous_release(snapshot, rehearsal).id:
-        raise Conflict(f"stack {rehearsal.stack} no longer keeps release {state.previous}")
+        raise Conflict(f"the rehearsal needs release {state.previous}, which has left the history of {rehearsal.stack}")
     if now > seconds_of(rehearsal.meta.created_at) + MAX_DURATION:
-        raise DeadlineExceeded(f"it did not end within {MAX_DURATION / 3600:g} hours")
+        raise DeadlineExceeded(f"the rehearsal did not end within {MAX_DURATION / 3600:g} hours")
     for volume in clone.copy.volumes:
         if removal.is_node_lost(snapshot.nodes.get(volume.node_id), now):
             raise Unavailable(

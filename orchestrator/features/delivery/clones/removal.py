@@ -62,9 +62,9 @@ def reason_to_abandon_clone(snapshot: Snapshot, stack: stacks.Stack, now: float)
 
 
 def next_removal_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> list[Change]:
-    """The next transaction of a stack's removal.
+    """Returns the next transaction of a stack's removal.
 
-    Empty while tasks stop, and once only the volumes and images on the nodes are left. Raises InUse."""
+    It is empty while tasks are stopping, and once only the volumes and images on the nodes are left. Raises InUse."""
     name = stack.spec.name
     if not stack.removing:
         marked = copy_of(stack)
@@ -85,8 +85,8 @@ def owns_volume(stack: stacks.Stack, spec: VolumeSpec) -> bool:
     """Whether the volume belongs to the stack, and so is removed with it.
 
     For a clone, the prefix `STACK_` decides, because no other stack may use that prefix. For other stacks, the volume's
-    stack label decides. Replicas of a volume, moved volumes, and the old files that a restore or failover has replaced have
-    no labels on their nodes. So their names are compared with those that the stack has recorded."""
+    stack label decides. Some volumes have no labels on their nodes: replicas, moved volumes, and those that keep the old
+    files after a restore or failover. Such a volume belongs to the stack if the stack's record lists its name."""
     name = stack.spec.name
     if not spec.name.startswith(f"{name}_"):
         return False

@@ -19,8 +19,7 @@ from orchestrator.stacks.isolation import own_name
 def failure_reason(snapshot: Snapshot, rehearsal: Release) -> str:
     """Returns why the current stage has failed.
 
-    For a failed check, the text names the checked service, because the user has never seen the job that ran the
-    check."""
+    For a failed check, the text names the checked service, and not the internal job that ran the check command."""
     if rehearsal.rehearsal.stage in stages.CHECKS:
         for name, task in stages.failed_checks(snapshot, rehearsal).items():
             if task.status.error:
@@ -64,7 +63,7 @@ def _untried_parts(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
         yield "the data and other pages: add a check to x-release"
     yield from _untried_services(rehearsal.stack, specs)
     if (clone := stack_named(snapshot, state.copy).copy).from_backups:
-        for source in sorted({each for spec in specs for each in proofs.unrestored_data(clone, spec)}):
+        for source in sorted({each for spec in specs for each in proofs.data_without_backups(clone, spec)}):
             yield f"a restore of {source}: it has no backups"
     for route, (spec, _) in answers.checkable_routes(specs).items():
         if spec.no_route_check:

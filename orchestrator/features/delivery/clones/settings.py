@@ -51,7 +51,7 @@ def prepare_stack(snapshot: Snapshot, request: DeployStackRequest, stack: Stack)
     if request.HasField("expires") or stored.HasField("expires_at"):
         stack = _with_full_volume_names(stack)
         _check_writes_only_own_volumes(stack)
-        _check_no_shared_host_storage(snapshot, stack)
+        _check_writes_no_storage_of_other_stacks(snapshot, stack)
     return stack, []
 
 
@@ -77,10 +77,10 @@ def with_policy_defaults(snapshot: Snapshot, request: DeployStackRequest) -> Dep
 
 
 def is_stack_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
-    """Whether the stack has services and one of its releases has succeeded, or clients reach one of its tasks.
+    """Whether the stack is live, so that there is something to rehearse a release on.
 
-    A stack whose first releases failed is not in use, unless a service with a route or published port has a serving
-    task."""
+    That is so if it has services and one of its releases has succeeded. It is also so if clients can reach one of its tasks
+    through a route or a published port."""
     history, services = ReleaseHistory(snapshot, name, ids), services_of(snapshot, name)
     history.record_manual_changes(now)
     if services and history.last_stack_that_ran().services:
@@ -92,8 +92,9 @@ def is_stack_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) ->
 def store_stack_settings(
     snapshot: Snapshot, request: DeployStackRequest, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource
 ) -> tuple[list[Change], ReleaseOptions]:
-    """Returns the changes that store the settings which outlast a release: clone source, expiry, schedule and built
-    images.
+    """Returns the changes that store the settings of the stack itself, which no rollback undoes.
+
+    These are the stack that it is cloned from, its expiry, the schedule of its backup test, and the images built for it.
 
     Also returns `options` with more report lines and warnings. Raises SwarmError."""
     _check_options(snapshot, request, stack)
@@ -132,7 +133,7 @@ def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack
         _check_clone_options(snapshot, name, request.copy, stored)
     if request.HasField("expires"):
         if seconds_of(request.expires) <= 0:
-            raise InvalidArgument("--expires must be more than 0")
+            raise InvalidArgument("--expires must be a duration of more than 0, such as 2h")
         if not (stored.HasField("expires_at") or stored.HasField("copy")):
             check_stack_name_unused(snapshot, name)
     _check_rehearsal_options(snapshot, request, stack)
@@ -182,7 +183,10 @@ def _check_egress(snapshot: Snapshot, name: str, destinations: Sequence[str]) ->
             continue
         subnet, port = parse_destination(text)
         if subnet is None or not is_open(team_limits_for(snapshot, name).egress, subnet, port):
-            raise PermissionDenied(f'allow-egress: the team of stack "{name}" may not connect to all of {text}')
+            raise PermissionDenied(
+                f'allow-egress: {text} is more than the team of stack "{name}" may connect to; '
+                "narrow it, or ask an administrator"
+            )
 
 
 def _with_full_volume_names(stack: Stack) -> Stack:
@@ -215,7 +219,7 @@ def _check_writes_only_own_volumes(stack: Stack) -> None:
                 )
 
 
-def _check_no_shared_host_storage(snapshot: Snapshot, stack: Stack) -> None:
+def _check_writes_no_storage_of_other_stacks(snapshot: Snapshot, stack: Stack) -> None:
     """Raises FailedPrecondition if the stack writes to a host path or network share of another stack.
 
     A stack that expires is often deployed from production's Compose files, so it names production's host paths and

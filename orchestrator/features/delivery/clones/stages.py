@@ -3,8 +3,8 @@
 Each stage is one ordinary release of the clone. A *check* is a command that the user has given to test the release.
 
 RESTORE          from backups: the commands `x-clone.restore` run
-PREVIOUS         the last successful release starts. Its jobs run only on backups, which may predate a migration
-PREVIOUS_CHECK   new checks run. If this release lacks their commands, they cannot judge the rollback
+PREVIOUS         the last successful release starts; its jobs run only if the data is a backup, which may lack a migration
+PREVIOUS_CHECK   new checks run on the previous release; one that fails here is not used to judge the rollback
 NEW              the new release updates the clone, with its migrations
 CHECK            the checks run
 ROLLBACK         the clone rolls back
@@ -174,9 +174,11 @@ def adapt_for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.S
     stack, notes = deepcopy(stack), []
     for spec in stack.services:
         wanted = spec.clone.replicas if spec.clone.HasField("replicas") else replicas_of(spec) or 0
-        if 0 < (room := _replicas_that_fit(snapshot, spec)) < wanted:
+        if 0 < (room := _replica_limit_from_production(snapshot, spec)) < wanted:
             spec.clone.replicas = room
-            notes.append(f"the clone has only {room} replicas of {spec.name}, because no more fit a node in production")
+            notes.append(
+                f"the clone has only {room} replicas of {spec.name}, because production finds no node for more"
+            )
         if not is_job(spec):
             spec.update.failure_action = types.FAILURE_ACTION_PAUSE
             if not spec.ordered and (spec.routes or not written_data(spec)):
@@ -187,12 +189,14 @@ def adapt_for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.S
     made, warnings = isolated(stack, name, clone, current_objects(snapshot))
     for spec in made.services:
         if len(spec.name) > MAX_NAME:
-            raise FailedPrecondition(f'the clone\'s name "{spec.name}" is too long; shorten the stack or the service')
+            raise FailedPrecondition(
+                f'the service name "{spec.name}" in the clone is too long; rename the stack or the service'
+            )
     return made, [*notes, *warnings]
 
 
-def _replicas_that_fit(snapshot: Snapshot, spec: types.ServiceSpec) -> int:
-    """Returns how many replicas run in production, if some others fit on no node. Otherwise returns 0.
+def _replica_limit_from_production(snapshot: Snapshot, spec: types.ServiceSpec) -> int:
+    """Returns the number of running replicas in production if the scheduler finds no node for the rest, and otherwise 0.
 
     The clone asks for no more than that, so that a dead host does not fail every rehearsal."""
     service = service_named(snapshot, spec.name) or types.Service()

@@ -57,7 +57,9 @@ def check_stack_name_unused(snapshot: Snapshot, name: str) -> None:
 def plan_clone_volumes(
     snapshot: Snapshot, name: str, clone: StackCopy, specs: Sequence[types.ServiceSpec], *, is_member: bool
 ) -> list[str]:
-    """Adds the volumes that the clone's `specs` mount to `clone`. Returns warnings. Raises SwarmError."""
+    """Records in `clone` each volume that its `specs` mount: which volume fills it, and on which node.
+
+    Returns warnings. Raises SwarmError."""
     services, warnings = services_of(snapshot, clone.source), []
     for service in services:
         _check_data_is_copyable(snapshot, service)
@@ -91,9 +93,9 @@ def plan_clone_volumes(
 
 
 def _check_data_is_copyable(snapshot: Snapshot, service: types.Service) -> None:
-    """Raises FailedPrecondition if the swarm can copy none of a database's data.
+    """Raises FailedPrecondition if the service is a database with all its data in host paths or external storage.
 
-    A rehearsal would prove nothing with an empty database."""
+    The swarm cannot copy those, so the clone would start with an empty database."""
     spec, declared = service.spec, snapshot.table(kinds.VOLUME)
     elsewhere = sorted(written_paths(spec))
     for mount in volume_mounts(spec.task):

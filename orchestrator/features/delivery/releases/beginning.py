@@ -57,7 +57,7 @@ def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float
         stack = _with_hooks(history, stack, options, now)
     trial = _dry_run_release(snapshot, stack, options.new_release(), now, ids)
     if not options.restores:
-        _check_volumes_of_replicas(snapshot, stack, trial)
+        _check_replica_volumes_after_release(snapshot, stack, trial)
     if trial.is_whole and not trial.pruned and history.releases and _repeats_last_release(history, trial.draft, stack):
         shown = trial.draft.release
         shown.stack, shown.number, shown.state = stack.name, history.last.number, history.last.state
@@ -141,7 +141,7 @@ def _dry_run_release(snapshot: Snapshot, stack: Stack, release: Release, now: fl
     return _DryRun(draft, planned.pruned, is_whole=False)
 
 
-def _check_volumes_of_replicas(snapshot: Snapshot, stack: Stack, trial: _DryRun) -> None:
+def _check_replica_volumes_after_release(snapshot: Snapshot, stack: Stack, trial: _DryRun) -> None:
     after = trial.draft.snapshot if trial.is_whole else snapshot_with_specs(trial.draft.snapshot, stack.services)
     try:
         check_replica_volumes(snapshot, after, (spec.name for spec in stack.services))

@@ -1,7 +1,7 @@
 """Adds and ends the records of rehearsals. Pure.
 
-A *rehearsal* tries a release on a clone of the stack. Its *record* is a `Release` that holds the files of the deployment
-meanwhile. A deployment that waits for approval gets the same kind of record.
+A *rehearsal* tries a release on a clone of the stack. Its *record* is a `Release` that keeps the deployment's specs,
+secrets and configs until the real release begins. A deployment that waits for approval gets the same kind of record.
 """
 
 from swarm.basics.errors import Conflict, SwarmError
@@ -51,8 +51,7 @@ def release_options_of(rehearsal: Release) -> ReleaseOptions:
 
 
 def end_rehearsal_with_error(rehearsal: Release, error: SwarmError) -> None:
-    """Ends the rehearsal as failed, or as superseded for a Conflict. Only its report is kept, without the deployment's
-    files."""
+    """Ends the rehearsal as failed, or as superseded for a Conflict. Only its report is kept, without the specs and secrets."""
     is_superseded = isinstance(error, Conflict)
     end_release(rehearsal, stacks.RELEASE_STATE_SUPERSEDED if is_superseded else stacks.RELEASE_STATE_FAILED, error)
     shrink(rehearsal)

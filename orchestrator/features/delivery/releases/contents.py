@@ -58,14 +58,16 @@ def capture_stack(snapshot: Snapshot, name: str, *, without: Collection[str] = (
 
 
 def load_stack(snapshot: Snapshot, name: str, contents: StackContents) -> Stack:
-    """Builds a stack from `contents`, and reads the data of its secrets and configs from the stored release files.
+    """Builds a stack from `contents`, and loads the data of its secrets and configs, which is stored apart.
 
-    Raises NotFound if one of those files is gone, or belongs to another stack."""
+    Raises NotFound if some of that data is gone, or belongs to another stack."""
 
     def load(file_id: str) -> bytes:
         file = snapshot.get(kinds.RELEASE_FILE, file_id)
         if file is None or file.stack != name:
-            raise NotFound(f'stack "{name}": a file of the release is no longer on the managers; deploy again')
+            raise NotFound(
+                f'stack "{name}": a secret or config of the release is no longer on the managers; deploy again'
+            )
         return file.data
 
     return from_contents(name, contents, load)

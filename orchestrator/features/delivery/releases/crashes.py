@@ -63,9 +63,9 @@ def _has_later_release_before_crash(history: ReleaseHistory, release: stacks.Rel
 def _services_still_on_release(
     snapshot: Snapshot, release: stacks.Release
 ) -> Iterator[tuple[stacks.ReleasedService, Service]]:
-    """Yields the services that have kept the release's revisions ever since, each with its entry in the release.
+    """Yields the services that still run the revision which the release gave them, each with its entry in the release.
 
-    If a later rollback has returned a service to that revision, the rollback is responsible for it instead."""
+    A service is left out if any later release has changed it, even if a rollback has then restored that revision."""
     later = (each for each in snapshot.releases.named(release.stack) if each.number > release.number)
     replaced = {entry.name for each in later for entry in each.services if entry.decides}
     for entry in release.services:

@@ -89,7 +89,7 @@ def find_previous_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.
 
 
 def spec_that_last_opened_data(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec | None:
-    """Returns the spec of the database version that last ran on the service's data, judged by the service's own revisions.
+    """Returns the spec of the service's last revision that ran on its data, and so may have converted that data.
 
     Returns None if the service is not a database."""
     if not _is_database(snapshot, service):
@@ -108,11 +108,13 @@ def _is_database(snapshot: Snapshot, service: types.Service) -> bool:
     A renamed database is recognized by its data, even before it has opened a port."""
     stack = Stack(service.spec.labels.get(STACK_LABEL, ""), services=[service.spec])
     return may_convert_data(snapshot, service) or any(
-        _find_data_successor(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)
+        _service_taking_over_data(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)
     )
 
 
-def _find_data_successor(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> types.ServiceSpec | None:
+def _service_taking_over_data(
+    snapshot: Snapshot, stack: Stack, database: types.ServiceSpec
+) -> types.ServiceSpec | None:
     """Returns the service of `stack` that takes over the data of `database`, or None.
 
     That is the service with the same name or, after a rename, another service that writes the same data."""
@@ -147,7 +149,7 @@ def is_database_update_starting(snapshot: Snapshot, stack: Stack, *, is_late: bo
     for service in services_of(snapshot, stack.name):
         if service.waiting or service.stopped or is_paused(service) or not _is_database(snapshot, service):
             continue
-        heir = _find_data_successor(snapshot, stack, service.spec)
+        heir = _service_taking_over_data(snapshot, stack, service.spec)
         if (
             heir is None
             or not runs_other_version_on_same_data(heir, service.spec)
@@ -189,9 +191,9 @@ def with_task_spec_of(spec: types.ServiceSpec, opened: types.ServiceSpec) -> typ
 
 
 def fallback_spec(snapshot: Snapshot, rollback: Release, entry: ReleasedService) -> types.ServiceSpec | None:
-    """Returns the spec that a service goes back to if the rollback breaks it.
+    """Returns the spec that a service goes back to if the rollback breaks it: the one that worked before the rollback.
 
-    None if the service must stay as it is."""
+    Returns None if there is no such spec, if it could damage the data, or if the failed update was another command's."""
     service = snapshot.services[entry.id]
     if service.update_status.state == types.UPDATE_STATE_PAUSED:
         return None  # the update of another command has failed, and not the rollback
@@ -201,7 +203,9 @@ def fallback_spec(snapshot: Snapshot, rollback: Release, entry: ReleasedService)
         )
         return None if stays else spec_after_rollback(snapshot, service, worked)[0]
     for opened in rollback.opened:  # the rollback has renamed it
-        is_heir = _find_data_successor(snapshot, Stack(rollback.stack, services=[service.spec]), opened) is not None
+        is_heir = (
+            _service_taking_over_data(snapshot, Stack(rollback.stack, services=[service.spec]), opened) is not None
+        )
         if (
             is_heir
             and runs_other_version_on_same_data(service.spec, opened)
@@ -216,15 +220,16 @@ def downgrade_warnings(snapshot: Snapshot, stack: Stack) -> list[str]:
 
 
 def _database_downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
-    """Yields each spec of `stack` that would run on data which another version of the database has opened, with that
-    version's spec."""
+    """Finds the databases that `stack` would run with another version than the one that last ran on their data.
+
+    Yields pairs: the spec in `stack`, and the spec of that last version."""
     running = (
         (spec_that_last_opened_data(snapshot, service), service) for service in services_of(snapshot, stack.name)
     )
     removed = ((opened, None) for opened in removed_databases(snapshot, stack.name))
     seen: set[str] = set()
     for opened, service in (*running, *removed):
-        if opened and (heir := _find_data_successor(snapshot, stack, opened)) and heir.name not in seen:
+        if opened and (heir := _service_taking_over_data(snapshot, stack, opened)) and heir.name not in seen:
             seen.add(heir.name)
             if runs_other_version_on_same_data(heir, opened) and not (
                 service and _has_only_added_files(snapshot, service, heir)
@@ -235,8 +240,8 @@ def _database_downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[typ
 def _has_only_added_files(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
     """Whether the service has only added files to its volumes since the version `earlier`, so that it can return to it.
 
-    False for a service that is known to be a database or an application. Also false if no task has run, because then
-    nothing shows what happened to the data."""
+    The result is false for a service that is known to be a database or an application, because that role decides instead.
+    It is also false if no task has run, because then nothing shows what happened to the data."""
     has_run = any(map(may_have_changed_data, snapshot.tasks.of_service(service.id)))
     return (
         has_run and role_of(snapshot, service).is_undeclared and has_only_added_files_since(snapshot, service, earlier)

@@ -53,7 +53,7 @@ class TransactionFull(Exception):
 
 
 class ResourceStillHeld(InUse):
-    """Raised if old tasks still hold a network or a volume, or the allocator still holds a port. The step may work soon."""
+    """Raised if a step needs a network, volume or port that is not free yet. The step may work once old tasks stop."""
 
 
 @dataclass
@@ -84,7 +84,7 @@ class DraftTransaction:
             self._apply_steps(steps)
         finally:
             self._warn(split_volume_warnings(self.snapshot, self._written))
-            self._check_transaction()
+            self._check_rules_or_discard()
 
     def prune(self, stack: Stack) -> None:
         """Removes the stack's services that `stack` no longer has, as many as fit into the transaction. Raises SwarmError.
@@ -101,9 +101,9 @@ class DraftTransaction:
                     self.release.steps.append(line)
                 self.release.ClearField("pruning")
         finally:
-            self._check_transaction()
+            self._check_rules_or_discard()
 
-    def _check_transaction(self) -> None:
+    def _check_rules_or_discard(self) -> None:
         """Checks the draft's transaction against the rules of the swarm and the team. Empties the draft if it raises
         SwarmError.
 
@@ -293,7 +293,7 @@ class DraftTransaction:
     def _can_fall_back_to(self, old: types.Service) -> bool:
         """Whether the service may return to its version `old` if this rollback breaks it.
 
-        The version must not be known to fail. A rollback that itself undoes a rollback has no fallback."""
+        It may not if that version is known to fail, if the service is a job, or if this rollback itself undoes a rollback."""
         failed = self.base.releases.failed_release_undone_by(self.release) or Release()
         if failed.restores or failed.failed_service == old.spec.name or is_job(old.spec):
             return False

@@ -117,7 +117,7 @@ class ReleaseHistory:
         return self.known_good_stack_of(self.releases_that_ran[-1]) if self.releases_that_ran else Stack(self.name)
 
     def known_good_stack_of(self, release: Release) -> Stack:
-        """Returns the stack of a successful release, without the unproven changes of other releases.
+        """Returns the stack of a successful release, without changes of other releases that had not succeeded.
 
         A release's contents describe the whole stack, including services that other releases were updating at the time.
         Each of those services gets the last spec that succeeded instead, unless this release deployed it too."""
@@ -179,11 +179,13 @@ class ReleaseHistory:
         # A paused release was accepted, so a later failure must not undo its other services.
         is_broken = self.releases and has_failed(self.last) and self.last.state != stacks.RELEASE_STATE_PAUSED
         if is_broken and not all(
-            is_converged_and_stable(self.snapshot, each, now) or self._was_changed_after_last_release(each)
+            is_converged_and_stable(self.snapshot, each, now) or self._differs_from_superseded_release(each)
             for each in services
         ):
             return
-        stack = capture_stack(self.snapshot.with_changes(self._revert_unproven_updates(services)), self.name)
+        stack = capture_stack(
+            self.snapshot.with_changes(self._changes_to_last_successful_revisions(services)), self.name
+        )
         if (stack.services or self.successful_releases) and any(differing_objects(self.last_successful_stack(), stack)):
             release = self.add(Release(source=stacks.RELEASE_SOURCE_ADOPTED), stack)
             self.mark_objects_written(release, stack)
@@ -219,8 +221,8 @@ class ReleaseHistory:
     def _releases_needed_by_backups(self) -> Iterator[Release]:
         """Yields the releases that must be kept for restoring backups.
 
-        A restore needs the release that ran when the backups were made. It also needs the next release, if that one
-        only recorded the changes of other commands."""
+        A restore needs the release that ran when the backups were made. It also needs the next release if that one only
+        records manual changes, because those may have been made before the backups."""
         ids = {each.release_id for volume in self.snapshot.table(kinds.VOLUME) for each in volume.backup.sets}
         restored = stack_named(self.snapshot, self.name).restore.release
         for before, release in pairwise([Release(), *self.releases]):
@@ -228,12 +230,12 @@ class ReleaseHistory:
             if release.id in ids or has_adopted or release.number == restored:
                 yield release
 
-    def _was_changed_after_last_release(self, service: Service) -> bool:
-        """Whether the last release was superseded, and the service has a revision that this release did not give it."""
+    def _differs_from_superseded_release(self, service: Service) -> bool:
+        """Whether another command has superseded the last release, and the service runs a revision that is not from it."""
         released = {each.revision_id for each in self.last.services}
         return self.last.state == stacks.RELEASE_STATE_SUPERSEDED and service.revision_id not in released
 
-    def _revert_unproven_updates(self, services: Sequence[Service]) -> Iterator[Change]:
+    def _changes_to_last_successful_revisions(self, services: Sequence[Service]) -> Iterator[Change]:
         """Yields changes that return each service to its last successful revision, if its current one has not succeeded
         yet."""
         released = (
@@ -253,8 +255,8 @@ class ReleaseHistory:
                 yield Update(earlier)
 
     def set_contents(self, release: Release, stack: Stack) -> None:
-        """Stores `stack` in `release` with the list of its images. The data of secrets and configs goes into shared release
-        files."""
+        """Stores `stack` in `release` with the list of its images. The data of each secret and config is stored once, in a
+        `ReleaseFile` that all releases of the stack share."""
         ids = {file.data: file.id for file in reversed(self.snapshot.table(kinds.RELEASE_FILE).named(self.name))}
         new: list[Change] = []
 
@@ -301,7 +303,7 @@ def changes_to_save_stack(snapshot: Snapshot, name: str, stack: stacks.Stack, id
 
 
 def merge_into_commits(changes: Sequence[Change], commits: Commits) -> Commits:
-    """Adds `changes` to the transactions `commits`, which were decided on a state that already had those changes.
+    """Returns the transactions `commits` with `changes` added. The caller has computed `commits` on top of `changes`.
 
     The changes join the first transaction that writes one of their objects, or else the last one."""
     keys = set(map(key_of_change, changes))
@@ -327,8 +329,8 @@ def forget_stack(snapshot: Snapshot, name: str) -> list[Change]:
     """Returns the changes that remove the stack's record, its history and its Git source, but none of its services or
     other objects.
 
-    The record of a clone is only marked for removal. So the clone stays isolated until the leader has removed all of
-    it."""
+    The record of a clone (a stack with another one's data) is only marked for removal, because that record keeps the clone
+    isolated until the leader has removed all of it."""
     changes = forget_releases(snapshot, name)
     for stack in snapshot.table(kinds.STACK).named(name):
         if not stack.removing:

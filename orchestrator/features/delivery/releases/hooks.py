@@ -1,5 +1,4 @@
-"""Decides which Helm hooks a release runs. The other hooks get their new specs without running, as jobs do in a
-rollback.
+"""Decides which Helm hooks a release runs. A hook that is not due is updated, but does not run.
 
 For Helm, each release is an install until one release of the stack has succeeded. Each later release that adds or
 replaces tasks is an upgrade.

@@ -26,7 +26,9 @@ _FILES: tuple[Kind, ...] = ("secret", "config")
 
 
 def index_after_which_edits_stay(release: Release) -> int:
-    """Returns the index in the Raft log after which the release does not overwrite the changes of other commands."""
+    """Returns the index in the Raft log at which the release began. Manual changes after it are not overwritten.
+
+    For a rollback that undoes a failed release, it is the index at which that failed release began."""
     return release.keeps_edits_since or release.meta.created_index or maxsize  # a trial is not stored yet
 
 

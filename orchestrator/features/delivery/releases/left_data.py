@@ -1,7 +1,8 @@
 """Describes the data that services would no longer see after a deployment or rollback. Pure.
 
-A database without its files starts empty and looks healthy. So Git pushes, image updates and rehearsals, which no user
-watches, stop in more cases than an interactive deployment does. `volumes.emptying` checks that one.
+A database without its files starts empty and looks healthy. So deployments that no user watches (Git pushes, image updates
+and rehearsals) stop for anything that this module finds. An interactive deployment gets only the narrower check of
+`volumes.emptying`.
 """
 
 from collections.abc import Collection
@@ -73,7 +74,7 @@ def volumes_replaced_by_rollbacks(snapshot: Snapshot, name: str) -> list[VolumeR
 
 
 def replaced_volumes_without_files(snapshot: Snapshot, stack: Stack, empty: Collection[str]) -> set[str]:
-    """Returns the volumes without files that `stack` would replace with other volumes, named as in the services' mounts.
+    """Returns the mount sources of the empty volumes in whose place `stack` would mount other volumes.
 
     `empty` names the volumes that are known to have no files."""
     found = find_volume_replacements(snapshot, mounts_dropped_by_deployment(snapshot, stack.services, prune=True))

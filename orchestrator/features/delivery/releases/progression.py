@@ -69,7 +69,7 @@ def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) 
         return ReleaseStep(history.commits(), CRASH_CHECK)
     if not has_outcome(release) and is_from_original_swarm(snapshot, release.meta):
         return fail_stuck_release(
-            snapshot, release, now, ids=ids, error=Conflict("the swarm was restored before it had ended")
+            snapshot, release, now, ids=ids, error=Conflict("the swarm was restored to a time during this release")
         )
     release = history.edit(release)
     if release.state == stacks.RELEASE_STATE_PENDING:
@@ -120,7 +120,7 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
         return []
     stack, current = desired_stack(snapshot, release), current_objects(snapshot)
     is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, current)
-    is_held = _end_if_overridden(history, release, stack) or _waits_for_earlier_release(history, release)
+    is_held = _supersede_if_overridden(history, release, stack) or _waits_for_earlier_release(history, release)
     if is_held or not _try_to_keep_database_versions(history, release, stack, is_late=is_late):
         return []
     later = LaterEdits(snapshot, release, stack)
@@ -158,7 +158,7 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
     return draft.changes
 
 
-def _end_if_overridden(history: ReleaseHistory, release: Release, stack: Stack) -> bool:
+def _supersede_if_overridden(history: ReleaseHistory, release: Release, stack: Stack) -> bool:
     """Ends a waiting deployment as superseded if a later command gave one of its settings another value.
 
     Returns whether it did."""
@@ -183,8 +183,10 @@ def _record_service_roles(release: Release, after: Snapshot) -> None:
 
 
 def _finish_writing(history: ReleaseHistory, release: Release, result: Stack, pruned: Sequence[str]) -> None:
-    """Marks the release's objects as written. Its outcome then also depends on each service that differs from the last
-    success."""
+    """Marks the release's objects as written.
+
+    From now on the release also fails with any of its services that differs from the last successful release, even if an
+    earlier, failed release made that change."""
     served, written = by_name(history.last_successful_stack(), "service"), by_name(result, "service")
     for service in release.services:
         if service.name not in release.kept:

@@ -27,8 +27,8 @@ def record_build_inputs(
     """Records in `stack` the recipe (the build inputs) of each database image, and drops those that no service or
     release needs.
 
-    `built` maps image digests to recipes. The repositories of the built images are recorded too, and then belong to the
-    stack's owner."""
+    `built` maps image digests to recipes. The names of the built images, without tags, are recorded too, so that they
+    belong to the stack's owner."""
     images = (user.image for spec in specs for user in image_users(spec.task) if user.image_digest in built)
     names = [*stack.built, *(repository_of(image, default_registry(snapshot)) for image in images)]
     stack.built[:] = list(dict.fromkeys(names))[-_KEPT_BUILT:]
@@ -47,7 +47,7 @@ def keep_images_with_same_inputs(
 ) -> None:
     """Clears each image digest in `spec` that was built from the same inputs as the image in `current`.
 
-    `plan.merged` then keeps the current image."""
+    A service whose spec has no digest keeps its current image, and so does not restart."""
     recipes = {user.image: stack.recipes.get(user.image_digest) for user in image_users(current.task)}
     for user in image_users(spec.task):
         if user.image_digest in built and built[user.image_digest] == recipes.get(user.image):

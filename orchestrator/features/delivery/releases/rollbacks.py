@@ -84,20 +84,20 @@ def roll_back_failed_release(history: ReleaseHistory, failed: Release, error: Sw
         options_for_undoing(failed, _requester_options(failed)),
         stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK,
     )
-    spared = _untouched_services(history, failed, services_named_by(failed))
+    spared = _services_to_leave_alone(history, failed, services_named_by(failed))
     current = {service.spec.name for service in services_of(history.snapshot, history.name)}
     stack.services = [spec for spec in stack.services if spec.name in current or _removes_service(failed, spec.name)]
-    release.kept.extend(_keep_later_versions(history, stack, spared, since))
+    release.kept.extend(_keep_newer_working_versions(history, stack, spared, since))
     _keep_objects_of_running_releases(history, failed, stack)
     end_release(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
     failed.undone_by = _add_rollback_release(history, release, stack, spared).number
 
 
 def _has_changed_anything(snapshot: Snapshot, failed: Release, before: Release, since: int) -> bool:
-    """Whether the failed release has made new service revisions, or differs from the release `before`.
+    """Whether the failed release differs from the release `before`, or has a service revision that is newer than `since`.
 
-    Revisions from the releases that it superseded are included. `since` is the index in the Raft log at which the first of
-    those releases began."""
+    `since` is the index in the Raft log at which the first release after `before` began. So the revisions of releases
+    that the failed one superseded are new too."""
     revisions = filter(None, (snapshot.revisions.get(entry.revision_id) for entry in failed.services))
     has_new_tasks = any(revision.meta.created_index >= since for revision in revisions)
     return has_new_tasks or any(
@@ -105,8 +105,12 @@ def _has_changed_anything(snapshot: Snapshot, failed: Release, before: Release, 
     )
 
 
-def _keep_later_versions(history: ReleaseHistory, stack: Stack, spared: Collection[str], since: int) -> Iterator[str]:
-    """Puts into `stack` the versions that services ran after the rollback's target. Yields the names of those services.
+def _keep_newer_working_versions(
+    history: ReleaseHistory, stack: Stack, spared: Collection[str], since: int
+) -> Iterator[str]:
+    """Edits the rollback's `stack` so that services keep working versions that are newer than the last successful release.
+
+    Yields the names of those services.
 
     These versions are manual repairs, or the working parts of a failed release that was not rolled back. No successful
     release contains them."""
@@ -151,12 +155,12 @@ def undo_failed_rollback(
                 f"the rollback broke {entry.name}, so that service returns to its last working version"
             )
     release.kept.extend([*rollback.kept, *recovered])
-    spared = _untouched_services(history, rollback, recovered)
+    spared = _services_to_leave_alone(history, rollback, recovered)
     end_release(rollback, stacks.RELEASE_STATE_ROLLED_BACK, error)
     rollback.undone_by = _add_rollback_release(history, release, stack, spared).number
 
 
-def _untouched_services(history: ReleaseHistory, release: Release, named: Collection[str]) -> set[str]:
+def _services_to_leave_alone(history: ReleaseHistory, release: Release, named: Collection[str]) -> set[str]:
     """Returns the names of the services that undoing `release` must leave alone.
 
     These are the services that are not in `named` and that the release does not prune, and those that a later release
@@ -182,7 +186,7 @@ def _removes_service(release: Release, name: str) -> bool:
 def _keep_objects_of_running_releases(history: ReleaseHistory, failed: Release, stack: Stack) -> None:
     """Protects the networks, secrets and configs of releases that began before `failed` and still run.
 
-    It marks them as external in `stack`, so that the rollback does not prune them."""
+    It marks them as external in the rollback's `stack`, so that the rollback does not remove them."""
     current = current_objects(history.snapshot)
     if any(each.number < failed.number for each in history.unfinished):
         for kind in ("network", "secret", "config"):
@@ -212,7 +216,8 @@ def _add_rollback_release(
 ) -> Release:
     """Adds the rollback `release` with `stack` as its contents, and its warnings. The `spared` services stay as they are.
 
-    The rollback keeps the current access rules of routes, and the current quorum labels."""
+    Two protections are not rolled back: the access rules of routes, and the quorum label, which keeps the members of a
+    replicated database from restarting together."""
     snapshot, current = history.snapshot, current_objects(history.snapshot)
     running = capture_stack(snapshot, history.name)
     kept = {spec.name: spec for spec in running.services if spec.name in spared}
@@ -244,16 +249,16 @@ def _add_rollback_release(
     )
     if differing:
         release.warnings.append(
-            f"the rollback leaves {some_of(differing)} alone, because the failed release did not touch that"
+            f"the rollback leaves {some_of(differing)} alone, which the failed release did not change"
         )
     if release.source == stacks.RELEASE_SOURCE_ROLLBACK:
         for each in describe_data_left_behind(snapshot, stack, prune=True, empty=empty):
             release.warnings.append(f"the rollback changes which data is live: {each}")
-    release.warnings.extend(_password_warnings(LaterEdits(snapshot, release, stack).stack_with_edits(), running))
+    release.warnings.extend(_reverted_secret_warnings(LaterEdits(snapshot, release, stack).stack_with_edits(), running))
     return history.add(release, stack)
 
 
-def _password_warnings(stack: Stack, running: Stack) -> list[str]:
+def _reverted_secret_warnings(stack: Stack, running: Stack) -> list[str]:
     contents = {secret.name: secret.data for secret in running.secrets}
     names = [secret.name for secret in stack.secrets if contents.get(secret.name, secret.data) != secret.data]
     if not names:

@@ -53,9 +53,9 @@ class ReleaseRunner:
 
     async def run(self, supervisor: Supervisor) -> None:
         """Runs one job for each release that needs the leader, until cancelled."""
-        await run_jobs(self.store, [kinds.RELEASE], self._jobs, supervisor)
+        await run_jobs(self.store, [kinds.RELEASE], self._release_jobs, supervisor)
 
-    def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
+    def _release_jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         for release in snapshot.releases:
             if needs_leader(snapshot, release, self.clock.wall()):
                 yield ObjectJob(
@@ -76,7 +76,7 @@ class ReleaseRunner:
                 await watch.next_within(wait)
 
     async def advance(self, release_id: str) -> float:
-        """Takes all steps of the release that are due, and raises nothing.
+        """Takes all steps of the release that are due. If a step keeps raising errors, the release is marked as failed.
 
         Returns the seconds until it should be called again."""
         take = partial(self._take_step, release_id, advance)
@@ -108,7 +108,7 @@ class ReleaseRunner:
         self, work: Callable[[], Awaitable[T]], on: Errors = ROUTINE, backoff: Backoff = NODE_RETRIES
     ) -> T:
         """Calls `work`, and retries it with backoff after the errors in `on`. Raises the last error if all attempts fail."""
-        report = partial(log.debug, "a step has failed, and is repeated: %s")
+        report = partial(log.debug, "a step of a release or clone has failed, and is retried: %s")
         return await retry(work, backoff=backoff, rng=self.rng, on=on, report=report)
 
     async def write(self, decide: Callable[[Snapshot], Commits]) -> bool:

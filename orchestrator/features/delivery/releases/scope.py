@@ -18,7 +18,8 @@ from orchestrator.stacks.model import KINDS, Kind, Stack
 def services_named_by(release: Release) -> set[str]:
     """Returns the names of the services that the release has written, or will write.
 
-    A pending release has them in `contents`. Once it is written, `contents` also lists the stack's other services."""
+    While the release is pending, its `contents` has exactly these services. Afterwards `contents` has the whole stack,
+    so they are read from `release.services`."""
     if release.state == stacks.RELEASE_STATE_PENDING:
         return {spec.name for spec in release.contents.services}
     return {entry.name for entry in release.services}

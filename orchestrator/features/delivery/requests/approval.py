@@ -25,7 +25,7 @@ from orchestrator.features.delivery.releases.contents import stack_of_release
 from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits, merge_into_commits
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.policy import deploy_with_policy
-from orchestrator.features.delivery.requests.bases import record_spec_checksums, services_changed_since
+from orchestrator.features.delivery.requests.bases import record_spec_checksums, services_changed_since_request
 from orchestrator.features.delivery.requests.ledger import RequestLedger
 from orchestrator.features.delivery.requests.states import UNATTENDED
 from orchestrator.stacks.model import KINDS, CurrentObjects, Stack
@@ -91,11 +91,11 @@ def approve(
     return SubmittedRelease(ledger.commits(ids, merge_into_commits([Update(held)], commits)), held)
 
 
-def overwrite_risks(request: StackRequest, changed: Sequence[str]) -> list[str]:
+def reasons_to_wait_for_overwrite(request: StackRequest, changed: Sequence[str]) -> list[str]:
     """Returns a reason to wait for approval if the request would overwrite services that users have `changed`.
-    Otherwise returns none.
+    Otherwise the list is empty.
 
-    An image update does not wait: for it, this raises Conflict."""
+    An automatic image update is retried instead of waiting, so for it this raises Conflict."""
     if changed and request.trigger == StackRequest.TRIGGER_IMAGE:
         raise Conflict("the stack was changed meanwhile, so the image is rehearsed again")
     if changed:
@@ -141,9 +141,9 @@ def _release_or_await_approval(
     if not state.spec.only:
         request, stack = ledger.get(record.request), stack_of_release(snapshot, record)
         stack.uncounted = list(record.uncounted)
-        changed = services_changed_since(snapshot, request, stack, prune=bool(record.pruning))
+        changed = services_changed_since_request(snapshot, request, stack, prune=bool(record.pruning))
         risks, uses = (
-            [*risks, *overwrite_risks(request, changed)],
+            [*risks, *reasons_to_wait_for_overwrite(request, changed)],
             unapproved_external_uses(snapshot, request, stack),
         )
         if risks or uses:  # a name that was free may have got an owner meanwhile

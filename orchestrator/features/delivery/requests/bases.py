@@ -24,7 +24,9 @@ def record_spec_checksums(snapshot: Snapshot, name: str, request: StackRequest) 
     request.base.update(_spec_checksums(capture_stack(snapshot, name).services))
 
 
-def services_changed_since(snapshot: Snapshot, request: StackRequest, stack: Stack, *, prune: bool) -> list[str]:
+def services_changed_since_request(
+    snapshot: Snapshot, request: StackRequest, stack: Stack, *, prune: bool
+) -> list[str]:
     """Returns the names of the services that users have changed since the request recorded their checksums in `base`.
 
     It checks the services of `stack`, or with `prune` all services. Changes by earlier requests and automatic rollbacks

@@ -33,13 +33,13 @@ from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.policy import deploy_with_policy
 from orchestrator.features.delivery.requests.approval import (
     hold_for_approval,
-    overwrite_risks,
+    reasons_to_wait_for_overwrite,
     unapproved_external_uses,
 )
-from orchestrator.features.delivery.requests.bases import record_spec_checksums, services_changed_since
+from orchestrator.features.delivery.requests.bases import record_spec_checksums, services_changed_since_request
 from orchestrator.features.delivery.requests.ledger import RequestLedger
 from orchestrator.features.delivery.requests.pushes import push_may_deploy_services
-from orchestrator.features.delivery.requests.states import UNATTENDED, awaits_files, move_to_next_stage
+from orchestrator.features.delivery.requests.states import UNATTENDED, is_waiting_to_be_submitted, move_to_next_stage
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.replicas import keep_replicas
 
@@ -96,7 +96,7 @@ def _with_check_authors(request: DeployStackRequest, author: Author) -> DeploySt
     """Returns a copy of the request in which each check command of a rehearsal has `author`, whose rights limit the
     command.
 
-    It sets the author even if that is empty, which stands for an administrator."""
+    An empty `author` means an administrator, so the field is set even then."""
     request = deepcopy(request)
     for check in (*request.policy.checks, *request.rehearse.checks, *request.scheduled.spec.checks):
         check.ClearField("author")
@@ -131,7 +131,7 @@ def _begin_request(
     )
     if may_wait:  # a volume may get files during a rehearsal
         risks += describe_data_left_behind(snapshot, stack, prune=prune, empty=() if rehearses else empty)
-    risks += overwrite_risks(entry, services_changed_since(snapshot, entry, stack, prune=prune))
+    risks += reasons_to_wait_for_overwrite(entry, services_changed_since_request(snapshot, entry, stack, prune=prune))
     if risks or uses:
         history, held = (
             ReleaseHistory(snapshot, name, ids),
@@ -144,7 +144,9 @@ def _begin_request(
     if rehearses:
         return rehearsals.begin_rehearsal(snapshot, stack, options, now, ids)
     if request.rehearse.only:
-        raise FailedPrecondition(f'stack "{name}" does not run yet, so there is nothing to rehearse on')
+        raise FailedPrecondition(
+            f'stack "{name}" does not run yet, so there is nothing to rehearse on; deploy it first'
+        )
     if asks_rehearsal:
         made.release.warnings.append(f"stack {name} has not run yet, so there was nothing to rehearse on")
     return made
@@ -194,6 +196,6 @@ def _supersede_earlier_requests(ledger: RequestLedger, request: StackRequest, na
         return prune or bool(earlier.pruning) or any(spec.name in names for spec in earlier.contents.services)
 
     ledger.supersede(overlaps, ledger.reason_for_superseding(request))
-    is_ahead = request.trigger not in UNATTENDED and awaits_files(ledger.newest_push)
+    is_ahead = request.trigger not in UNATTENDED and is_waiting_to_be_submitted(ledger.newest_push)
     if is_ahead and (prune or push_may_deploy_services(ledger.snapshot, ledger.source, names)):
         move_to_next_stage(ledger.newest_push, StackRequest.CAUSE_OVERTAKEN, "a user has deployed the stack since")

@@ -18,7 +18,7 @@ from orchestrator.features.delivery.requests.states import release_or_rehearsal_
 def describe_requests(snapshot: Snapshot, name: str, now: float, audit: AuditLog) -> Iterator[StackRequest]:
     """Yields the stack's deployments and rollbacks, the newest first, with details of what they wait for.
 
-    A stored request without a stage is left out, because its release and rehearsal are gone."""
+    A request whose stage is unknown, because its release is no longer stored, is left out."""
     for request in reversed(RequestLedger(snapshot, name).requests):
         record = release_or_rehearsal_of(snapshot, name, request)
         if record and request.stage == StackRequest.STAGE_REHEARSING:

@@ -21,7 +21,11 @@ from orchestrator.features.delivery.releases.history import Commits, changes_to_
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import pushes
 from orchestrator.features.delivery.requests.bases import record_spec_checksums
-from orchestrator.features.delivery.requests.states import awaits_files, move_to_next_stage, update_stage_from_outcome
+from orchestrator.features.delivery.requests.states import (
+    is_waiting_to_be_submitted,
+    move_to_next_stage,
+    update_stage_from_outcome,
+)
 from orchestrator.stacks.states import OPEN_STAGES
 
 KEPT_REQUESTS = 20  # the newest of each stack, besides the open ones
@@ -65,9 +69,9 @@ class RequestLedger:
         return f"request {request.number} began"
 
     def supersede(self, is_superseded: Callable[[Release], bool], reason: str) -> None:
-        """Ends each rehearsal that may still become a release and for which `is_superseded` is true.
+        """Ends each deployment that is being rehearsed or waits for approval, if `is_superseded` is true for its record.
 
-        `commits` then ends the request of that rehearsal too."""
+        `commits` then ends the request of that deployment too."""
         for rehearsal in map(copy_of, filter(is_superseded, open_rehearsals(self.snapshot, self.name))):
             candidates.end_rehearsal_with_error(rehearsal, Conflict(reason))
             self._ended.append(Update(rehearsal))
@@ -99,8 +103,8 @@ class RequestLedger:
                 update_stage_from_outcome(snapshot, self.name, request)
             if request.trigger == StackRequest.TRIGGER_PUSH and request is not self.newest_push:
                 request.ClearField("retry_at")
-                if awaits_files(request):
+                if is_waiting_to_be_submitted(request):
                     move_to_next_stage(request, StackRequest.CAUSE_OVERTAKEN, "its commit is no longer the newest")
-            if request.release or not (request.stage in OPEN_STAGES or awaits_files(request)):
+            if request.release or not (request.stage in OPEN_STAGES or is_waiting_to_be_submitted(request)):
                 request.ClearField("base")
         pushes.update_deployments_from_requests(snapshot, self.source, self.get, self._running)

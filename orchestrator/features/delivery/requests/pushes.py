@@ -46,7 +46,7 @@ def update_deployments_from_requests(
 ) -> None:
     """Updates the source's deployments in place from their requests.
 
-    Only the newest deployment can change after it has had an outcome."""
+    A deployment that has ended keeps its state, unless it is the newest one."""
     releases = {each.number: each for each in snapshot.releases.of_stack(source.spec.name)}
     for index, deployment in enumerate(source.status.deployments):
         request, has_process = request_of(deployment.request), running is None or deployment.id in running
@@ -84,7 +84,7 @@ def _update_from_request(snapshot: Snapshot, source: Source, deployment: Deploym
 
 
 def _rehearsal_log(rehearsal: stacks.Release, log: str) -> str:
-    """Returns the lines that a rehearsal adds to the source's log.
+    """Returns the lines that a rehearsal (the trial of a release on a clone) adds to the source's log.
 
     It leaves out the warnings from the rehearsal's start, which `log` has already."""
     lines = [*rehearsal.steps, *(f"Warning: {each}" for each in rehearsal.warnings if each not in log)]

@@ -101,7 +101,7 @@ def roll_back(
 class _TargetChoice(NamedTuple):
     target: Release | None  # None if nothing is rolled back
     undoes_last: bool = False  # the rollback undoes only the last release, and keeps later manual changes
-    is_declined: bool = False  # there is no target because `_should_change_nothing`
+    is_declined: bool = False  # there is no target because `_must_rollback_do_nothing`
 
 
 def _choose_rollback_target(
@@ -109,8 +109,8 @@ def _choose_rollback_target(
 ) -> _TargetChoice:
     """Chooses the release to return to. `number` is 0 if the user has named none. Raises SwarmError.
 
-    It first records manual changes in `history` as a release, so that a later rollback can return to them. It skips that
-    if the user has named no release, and the last one has failed or a `service rollback` is running."""
+    It first records manual changes in `history` as a release, so that a later rollback can return to them. Without
+    `number`, it records nothing in two cases: the last release has failed, or a `service rollback` is running."""
     joined = None if number else _target_of_service_rollback(history)
     if number or not (joined or (history.releases and has_failed(history.last))):
         history.record_manual_changes(now)
@@ -119,7 +119,7 @@ def _choose_rollback_target(
     if number:
         return _TargetChoice(_require_served_release(history, number))
     undoes_last = if_failed or _is_last_release_own_and_unsuccessful(ledger, history, user)
-    if _should_change_nothing(ledger, history, user, now, if_failed=if_failed):
+    if _must_rollback_do_nothing(ledger, history, user, now, if_failed=if_failed):
         return _TargetChoice(None, undoes_last, is_declined=True)
     return _TargetChoice(joined or _default_rollback_target(history, now, undoes_last=undoes_last), undoes_last)
 
@@ -157,7 +157,7 @@ def _is_last_release_own_and_unsuccessful(ledger: RequestLedger, history: Releas
     return is_unserved and _is_last_deployer(ledger, history, user)
 
 
-def _should_change_nothing(
+def _must_rollback_do_nothing(
     ledger: RequestLedger, history: ReleaseHistory, user: str, now: float, *, if_failed: bool
 ) -> bool:
     """Whether a rollback that names no release must leave the stack as it is.
@@ -206,15 +206,17 @@ def _require_served_release(history: ReleaseHistory, number: int) -> Release:
         lacks = "no longer keeps" if number < history.last.number else "has no"
         raise NotFound(f'stack "{name}" {lacks} release {number}; {advice}')
     if not has_served(release):
-        raise FailedPrecondition(f'release {number} of stack "{name}" has not served; {advice}')
+        raise FailedPrecondition(
+            f'release {number} of stack "{name}" has not served, and a rollback needs a successful one; {advice}'
+        )
     return release
 
 
 def _target_of_service_rollback(history: ReleaseHistory) -> Release | None:
     """Returns the release to which a user's running `service rollback` is taking the stack, or None.
 
-    The stack's rollback takes the same target. Otherwise it would treat the `service rollback` as a manual change, and
-    undo it."""
+    A `stack rollback` during that time takes the same target. Otherwise it would treat the `service rollback` as a manual
+    change, and undo it."""
     if history.unfinished or not history.successful_releases or history.successful_releases[-1] is not history.last:
         return None
     services, last = services_of(history.snapshot, history.name), history.last
@@ -226,10 +228,10 @@ def _target_of_service_rollback(history: ReleaseHistory) -> Release | None:
 
 
 def _target_of_partial_rollback(history: ReleaseHistory, rollback: Release) -> Release | None:
-    """Returns the target of `rollback` if that rollback kept a service on a newer version, and the service still differs
-    from the target.
+    """Returns the target of `rollback` if that rollback was only partial, and otherwise None.
 
-    Otherwise returns None. An automatic rollback keeps a database's new version, for example."""
+    A rollback is partial if it kept a service on a newer version, as an automatic one does with a database, and that
+    service still differs from the target."""
     target = next((each for each in history.successful_releases if each.number == rollback.restores), None)
     if target is None or not rollback.kept:
         return None
@@ -243,8 +245,8 @@ def _target_of_partial_rollback(history: ReleaseHistory, rollback: Release) -> R
 def _default_rollback_target(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Release | None:
     """Chooses the target of a rollback that names no release. Returns None if the stack is rolling back already.
 
-    Releases that a user has rolled back are skipped, except with `undoes_last`. Then the rollback only undoes a failed
-    deployment, and returns to the last successful release before it."""
+    Normally the target is the previous successful release that no user has rolled back. With `undoes_last`, the rollback
+    only undoes a failed deployment, so the target is the last successful release in any case."""
     current, served = history.last, [each for each in history.successful_releases if each is not history.last]
     if current.restores and not has_outcome(current):
         kept = (each for each in services_of(history.snapshot, history.name) if each.spec.name in current.kept)

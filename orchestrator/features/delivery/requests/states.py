@@ -2,8 +2,9 @@
 
 QUEUED → BUILDING → REHEARSING → RELEASING → SERVED        it may skip stages, and be WAITING before its release
 
-A request is one deployment, push, image update or rollback of a stack. Its *stage* says how far it has come, and a *cause* is
-an event that may change the stage. `update_stage_from_outcome` finds the cause in the request's rehearsal or release.
+A request is one deployment, push, image update or rollback of a stack. A *rehearsal* may try it on a clone first. A
+request's *stage* says how far it has come, and a *cause* is an event that may change the stage. `update_stage_from_outcome`
+finds the cause in the request's rehearsal or release.
 
 The table `RULES` has one rule for each cause, and `move_to_next_stage` applies it. A rule has these fields:
 
@@ -94,10 +95,10 @@ def move_to_next_stage(request: Request, cause: Cause, detail: str = "", at: flo
         request.detail = detail[:MAX_ERROR]
 
 
-def awaits_files(request: Request) -> bool:
+def is_waiting_to_be_submitted(request: Request) -> bool:
     """Whether the request is queued, building, or waiting for a retry.
 
-    The managers then do not have the files of its next attempt yet."""
+    In these cases the managers have not yet received the services that it will deploy."""
     return request.stage in UNSUBMITTED or request.HasField("retry_at")
 
 
@@ -117,14 +118,15 @@ def update_stage_from_outcome(snapshot: Snapshot, name: str, request: Request) -
             request, _cause_from_record(snapshot, record), record.error, seconds_of(record.meta.updated_at)
         )
     elif request.stage in OPEN_STAGES and request.stage not in UNSUBMITTED:
-        move_to_next_stage(request, Request.CAUSE_OVERTAKEN, "the stack's history no longer has it")
+        move_to_next_stage(
+            request, Request.CAUSE_OVERTAKEN, "its release or rehearsal is no longer in the stack's history"
+        )
 
 
 def with_outcome_of_identical_release(snapshot: Snapshot, name: str, request: Request) -> Request:
-    """Returns a copy of the request. If the request changed nothing, the copy has the stage of the release that
-    deployed the same files.
+    """Returns a copy of the request, in which the stage UNCHANGED is replaced with the stage of the existing release.
 
-    So a repeated deployment waits for that release, and succeeds or fails with it."""
+    A request is UNCHANGED if it repeats the last release. It then waits for that release, and succeeds or fails with it."""
     found = deepcopy(request)
     if found.stage == Request.STAGE_UNCHANGED:
         found.stage = Request.STAGE_RELEASING
@@ -135,8 +137,8 @@ def with_outcome_of_identical_release(snapshot: Snapshot, name: str, request: Re
 def _cause_from_record(snapshot: Snapshot, record: Release) -> Cause:
     """Returns the cause for the request's next stage, from the state of its release or rehearsal `record`.
 
-    A rehearsal that failed while a node went down or up, or from an internal error, says nothing about the release:
-    NO_VERDICT."""
+    A rehearsal that failed while a node went down or up, or from an internal error, says nothing about the release. Its
+    cause is NO_VERDICT."""
     if not has_outcome(record):
         return Request.CAUSE_REHEARSAL_BEGAN if record.HasField("rehearsal") else Request.CAUSE_RELEASE_BEGAN
     if record.state in _OUTCOMES or not record.HasField("rehearsal"):

@@ -1,7 +1,8 @@
-"""Keeps the workspaces (Git checkouts) of followed repositories between their polls, within one disk budget.
+"""Keeps the Git checkouts of the repositories that stacks deploy from between their polls, within one disk budget.
 
-A workspace that a process uses always stays. The workspaces of queued deployments get the space that is left, and then
-the idle ones do. A workspace that does not fit is emptied, and its files are fetched again.
+A *source* is such a repository, and its *workspace* is the file system with its checkout. A workspace that a process uses
+always stays. The workspaces of queued deployments get the space that is left, and then the idle ones do. A workspace that
+does not fit is emptied, and its files are fetched again.
 """
 
 import shutil
@@ -18,7 +19,7 @@ MAX_SHARE = 0.25  # of the disk's space that they could take; Raft's log is on t
 
 
 class Workspaces:
-    """Holds the Git checkout of each followed repository, and frees those that exceed the disk budget."""
+    """Holds the workspace of each source, and frees those that exceed the disk budget."""
 
     def __init__(self, store: Store, directory: Path) -> None:
         self._store, self._directory = store, directory
@@ -68,8 +69,8 @@ class Workspaces:
     def _enforce_disk_budget(self) -> None:
         """Frees the queued and idle workspaces that exceed the disk budget.
 
-        Of the idle workspaces, those with the newest commits stay. A queued or idle workspace on a tmpfs is always
-        freed."""
+        Of the idle workspaces, those with the newest commits stay. A queued or idle workspace on a tmpfs is always freed,
+        because it takes memory."""
         sources = self._store.snapshot().table(kinds.SOURCE)
         sizes = {each: each.bytes_on_disk for each in (*self._borrowed, *self._idle.values())}
         room = min(MAX_BYTES, (shutil.disk_usage(self._directory).free + sum(sizes.values())) * MAX_SHARE)

@@ -112,7 +112,8 @@ def _allow_syscall(call: str, rules: Iterable[dict[str, Any]]) -> list[dict[str,
 def _memory_limits() -> dict[str, Any]:
     """The memory limits of the sandbox, as far as this kernel can set them.
 
-    A runtime fails on a limit that the kernel cannot set. Without them, the limits of each process and of the files remain."""
+    crun and runc fail on a limit that the kernel cannot set. Even without these limits, rlimits restrict each process, and
+    the tmpfs has a fixed size."""
     files = {
         "limit": ("*/memory.max", "memory/memory.limit_in_bytes"),
         "swap": ("*/memory.swap.max", "memory/memory.memsw.limit_in_bytes"),

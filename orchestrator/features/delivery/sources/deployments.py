@@ -1,9 +1,9 @@
-"""Decides which commits of a followed Git repository (a *source*) are deployed, and records polls and deployments. Pure.
+"""Decides which commits of a stack's Git repository (its *source*) are deployed, and records polls and deployments. Pure.
 
-The newest deployment of a source always stands for the newest files in the followed directory. Deployments are compared by
-their *inputs*, not by their commits. The inputs are the Git tree of that directory, the names of the Compose files, the
-profiles and the variables. So a commit that changes only other directories deploys nothing. Neither an amended commit nor a
-force push brings back what was rolled back.
+A source deploys one directory of the repository (`--path`). Its newest deployment always stands for the newest files there.
+Deployments are compared by their *inputs*, not by their commits. The inputs are the Git tree of that directory, the names
+of the Compose files, the profiles and the variables. So a commit that changes only other directories deploys nothing.
+Neither an amended commit nor a force push brings back what was rolled back.
 """
 
 import hashlib
@@ -21,7 +21,7 @@ from orchestrator.core.teams.sources import user_name_of_source
 from orchestrator.features.delivery.releases.history import MAX_ERROR
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.ledger import RequestLedger
-from orchestrator.features.delivery.requests.states import awaits_files, move_to_next_stage
+from orchestrator.features.delivery.requests.states import is_waiting_to_be_submitted, move_to_next_stage
 from orchestrator.features.delivery.sources.repository import PollResult
 from orchestrator.validation.sources import DEFAULT_INTERVAL
 
@@ -62,7 +62,7 @@ def record_poll(ledger: RequestLedger, polled: PollResult, new_id: str, now: flo
     inputs, last = _inputs_digest(source.spec, polled.tree), next(iter(status.deployments), Deployment())
     if not polled.tree or not (is_deployment_due(source, now) or inputs != last.inputs):
         return
-    if awaits_files(request) and (last.inputs, last.generation) == (inputs, source.spec.generation):
+    if is_waiting_to_be_submitted(request) and (last.inputs, last.generation) == (inputs, source.spec.generation):
         move_to_next_stage(
             request, StackRequest.CAUSE_ATTEMPT_BEGAN, last.error if last.state == Deployment.FAILED else ""
         )
@@ -94,7 +94,7 @@ def _inputs_digest(spec: SourceSpec, tree: str) -> str:
     return hashlib.sha256(json.dumps(read).encode()).hexdigest()[:32]
 
 
-def record_exit(ledger: RequestLedger, code: int, error: str, now: float) -> None:
+def record_deploy_process_exit(ledger: RequestLedger, code: int, error: str, now: float) -> None:
     """Records that the process of the newest deployment has exited.
 
     Changes nothing if the process has already submitted the stack to the managers."""

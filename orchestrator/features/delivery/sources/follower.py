@@ -1,9 +1,9 @@
 """The leader's loop that polls Git repositories and deploys their new commits.
 
-A *source* is the repository that a stack follows. Each source has an asyncio task, which polls and then deploys. A change
-of the source's spec restarts that task. `source sync` restarts it too, unless the newest commit is already being built or
-rehearsed. Each step is stored before it is taken. So the next leader repeats a deployment if, and only if, the deployment
-has made no release yet.
+A *source* is the Git repository that a stack deploys from, and its *workspace* holds the checkout. Each source has an
+asyncio task, which polls and then deploys. A change of the source's spec restarts that task. `source sync` restarts it too,
+unless the newest commit is already being built or rehearsed. Each step is stored before it is taken. So the next leader
+repeats a deployment if, and only if, the deployment has made no release yet.
 """
 
 import asyncio
@@ -65,14 +65,14 @@ class SourceFollower:
         Raises NotFound for a wrong stack or token."""
         source = self.store.snapshot().table(kinds.SOURCE).by_name(stack)
         if source is None or not hmac.compare_digest(source.spec.webhook_hash, hashlib.sha256(token.encode()).digest()):
-            raise NotFound("there is no such webhook")
+            raise NotFound("there is no such webhook; check the stack name and the token in its URL")
         if trigger := self._triggers.get(source.id):
             trigger.set()
 
     async def run(self, supervisor: Supervisor) -> None:
-        await run_jobs(self.store, (kinds.SOURCE, kinds.CLUSTER), self._jobs, supervisor)
+        await run_jobs(self.store, (kinds.SOURCE, kinds.CLUSTER), self._source_jobs, supervisor)
 
-    def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
+    def _source_jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         for source in snapshot.table(kinds.SOURCE):
             if source.spec.url:
                 polls = not (source.spec.paused or is_on_standby(snapshot.cluster))
@@ -102,7 +102,7 @@ class SourceFollower:
 
     async def _refresh_source(self, source_id: str) -> Source | None:
         """Updates the source's status from the stack's releases. Returns the source, or None if it was removed."""
-        return await self._edit_ledger(source_id, lambda _: None)
+        return await self._edit_source_and_requests(source_id, lambda _: None)
 
     async def _reuse_running_deployment(self, before: Source, source: Source) -> bool:
         """Lets `source sync` wait for the deployment that is being built or rehearsed, if the repository has no newer
@@ -124,10 +124,10 @@ class SourceFollower:
                     each.generation = status.generation = source.spec.generation
                     status.ClearField("error")  # of an earlier poll
 
-        joined = await self._edit_ledger(source.id, join)
+        joined = await self._edit_source_and_requests(source.id, join)
         return joined is not None and joined.status.generation == source.spec.generation
 
-    async def _edit_ledger(self, source_id: str, edit: Callable[[RequestLedger], None]) -> Source | None:
+    async def _edit_source_and_requests(self, source_id: str, edit: Callable[[RequestLedger], None]) -> Source | None:
         """Applies `edit` to a working copy of the source and its stack's requests, and commits that, with retries after
         conflicts.
 
@@ -141,7 +141,9 @@ class SourceFollower:
                 for changes in ledger.commits(self.ids):
                     await self.transactions.commit(changes)
                 return ledger.source
-        raise Conflict(f"source {source_id} keeps changing")
+        raise Conflict(
+            f"the status of Git source {source_id} was not stored, because other writes kept conflicting with it"
+        )
 
     async def _keep_polling(self, source_id: str) -> None:
         trigger = self._triggers[source_id] = asyncio.Event()
@@ -180,7 +182,7 @@ class SourceFollower:
     async def _poll_and_deploy(self, source: Source, deployment_id: str, workspace: SourceWorkspace) -> None:
         known_commit = "" if deployments.is_deployment_due(source, self.clock.wall()) else source.status.head
         polled = await self._poll(source, known_commit, workspace)
-        noted = await self._edit_ledger(
+        noted = await self._edit_source_and_requests(
             source.id, partial(self._record_poll_if_current, source.spec, polled, deployment_id)
         )
         if noted is None or not _is_newest_deployment(noted, deployment_id, SourceDeployment.QUEUED):
@@ -194,7 +196,7 @@ class SourceFollower:
             for lock in (self._deployment_of[source.team_id], self._deployments):
                 with self.workspaces.waiting_for_deployment(workspace) if lock.locked() else nullcontext():
                     await turn.enter_async_context(lock)
-            started = await self._edit_ledger(source.id, start)
+            started = await self._edit_source_and_requests(source.id, start)
             if not started or not _is_newest_deployment(started, deployment_id, SourceDeployment.BUILDING):
                 return
             if workspace.has_checkout or await self._fetch_again(started, polled, workspace):
@@ -209,8 +211,8 @@ class SourceFollower:
         if again.tree == first.tree:
             return True
         code, error = Unavailable.exit_code, again.error or again.refusal or f"commit {again.commit[:7]} was pushed"
-        await self._edit_ledger(
-            source.id, partial(deployments.record_exit, code=code, error=error, now=self.clock.wall())
+        await self._edit_source_and_requests(
+            source.id, partial(deployments.record_deploy_process_exit, code=code, error=error, now=self.clock.wall())
         )
         return False
 
@@ -223,11 +225,11 @@ class SourceFollower:
             def note_log(ledger: RequestLedger) -> None:
                 ledger.source.status.log, ledger.source.status.log_skipped = text, skipped
 
-            await self._edit_ledger(source.id, note_log)
+            await self._edit_source_and_requests(source.id, note_log)
 
         code, error = await self.workers.deploy(source, deployment_id, workspace, on_log)
-        await self._edit_ledger(
-            source.id, partial(deployments.record_exit, code=code, error=error, now=self.clock.wall())
+        await self._edit_source_and_requests(
+            source.id, partial(deployments.record_deploy_process_exit, code=code, error=error, now=self.clock.wall())
         )
 
 

@@ -1,4 +1,7 @@
-"""Polls a followed Git repository from a sandbox, if the stack's team may connect to the repository's server."""
+"""Polls a stack's Git repository from a sandbox, if the stack's team may connect to the repository's server.
+
+A *workspace* is the file system that holds the checkout. `known_commit` is the commit that the last poll found.
+"""
 
 import asyncio
 import json
@@ -63,7 +66,7 @@ async def _poll_in_sandbox(
     team = team_of_source(snapshot, source)
     addresses = _allowed_addresses(snapshot, team, await _resolve_host(team, server.host), server.port)
     sandbox = Sandbox(server.host, server.port, addresses)
-    sandbox.tunnel = partial(lfs_addresses, snapshot, team, addresses)
+    sandbox.tunnel = partial(allowed_lfs_addresses, snapshot, team, addresses)
     code = None
     try:
         if workspace is not None:
@@ -74,7 +77,7 @@ async def _poll_in_sandbox(
             workspace.clear()
     last_line = sandbox.output.decode(errors="replace").strip().rpartition("\n")[2]
     if code != 0:
-        return PollResult(error=last_line.removeprefix("Error: ") or "the process that fetches it was killed")
+        return PollResult(error=last_line.removeprefix("Error: ") or "the leader's Git process ended without a result")
     polled = PollResult(**json.loads(last_line))
     if polled.error and sandbox.connection_error:
         return polled._replace(error=f"{sandbox.connection_error} ({polled.error})")
@@ -97,13 +100,13 @@ async def _resolve_host(team: TeamSpec | None, host: str) -> list[str]:
     return [str(entry[4][0]) for entry in found]
 
 
-async def lfs_addresses(
+async def allowed_lfs_addresses(
     snapshot: Snapshot, team: TeamSpec | None, server: list[str], host: str, port: int
 ) -> list[str]:
     """Returns the addresses at which a host with Git LFS files may be reached. Raises SwarmError.
 
-    `server` has the addresses of the Git server. For a team, its egress rules decide. Without a team, a public server
-    may name only public addresses, and a private server no loopback address. Otherwise the server could probe our
+    `server` has the addresses of the Git server. For a team, its egress rules decide. Without a team, the host must be at
+    least as public as the Git server (public, then private, then loopback). Otherwise the Git server could probe our
     network."""
     addresses = await _resolve_host(team, host)
     if team is not None:
@@ -166,7 +169,7 @@ def may_connect(snapshot: Snapshot, team: TeamSpec, address: str, port: int, *, 
 def _is_local_address(address: str) -> bool:
     """Whether this host has the address.
 
-    The kernel sends from an address to itself only if it has that address. This sends no packet."""
+    It binds a UDP socket to the address and connects it there, which works only for a local address and sends no packet."""
     with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
         probe.bind((address, 0))
         probe.connect((address, 1))

@@ -81,7 +81,7 @@ class Sandbox:
         with ours:
             with theirs:
                 ours.sendall(self._launch_settings_json(module))  # far less than the socket's buffer
-                process = await self._start(theirs.fileno(), *files.values())
+                process = await self._start_launcher(theirs.fileno(), *files.values())
             relaying = asyncio.create_task(self._relay_all_ports(ours))
             try:
                 async with asyncio.timeout(timeout):
@@ -117,7 +117,7 @@ class Sandbox:
         )
         return json.dumps(launch_settings(container, self.host, self._ports)).encode() + b"\n"
 
-    async def _start(self, *descriptors: int) -> asyncio.subprocess.Process:
+    async def _start_launcher(self, *descriptors: int) -> asyncio.subprocess.Process:
         launching = Path(__file__).with_name("confined") / "launching.py"
         namespaces = [self.workspace.namespace] if self.workspace else []
         try:

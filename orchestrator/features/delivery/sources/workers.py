@@ -1,4 +1,7 @@
-"""Starts the sandboxed processes that poll a Git repository and deploy its files."""
+"""Starts the sandboxed processes that poll a Git repository and deploy its files.
+
+A *workspace* is the file system that holds the checkout. `known_commit` is the commit that the last poll found.
+"""
 
 import asyncio
 import os
@@ -33,7 +36,7 @@ type OnLog = Callable[[str, int], Awaitable[object]]  # gets the end of the outp
 
 class SourceProcesses(Protocol):
     async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> PollResult:
-        """Polls the repository, and checks a new commit out into `workspace`. Without one, it only finds the newest
+        """Polls the repository, and checks a new commit out into `workspace`. Without a workspace, it only finds the newest
         commit."""
 
     async def deploy(

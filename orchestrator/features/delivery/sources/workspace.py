@@ -1,4 +1,4 @@
-"""The *workspace* of a followed Git repository: the file system in which its sandboxes keep the Git data and the checkout.
+"""The *workspace* of a stack's Git repository: the file system in which its sandboxes keep the Git data and the checkout.
 
 The workspace is an ext4 in a sparse file, so the kernel enforces its size; most hosts have no project quotas. The file has
 no name, and is mounted only in a mount namespace of its own. So nothing of a repository outlasts the manager. A host
@@ -24,7 +24,7 @@ _MOUNTING = Path(__file__).with_name("confined") / "mounting.py"
 
 
 class SourceWorkspace:
-    """The file system for the repository and the checkout of one source.
+    """The file system for the Git data and the checkout of one repository.
 
     It is empty until `ensure_mounted` is called. `image` is the descriptor of the sparse file."""
 

@@ -58,7 +58,7 @@ def order_certificate(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Iss
         chain = client.poll_and_finalize(placed, datetime.datetime.now() + ISSUE_TIMEOUT).fullchain_pem.encode()
         leaf = x509.load_pem_x509_certificates(chain)[0]
     if leaf.public_key() != key.public_key():
-        raise DomainProblem(ORDER_FAILED, "the authority sent a certificate for another key")
+        raise DomainProblem(ORDER_FAILED, "the authority sent a certificate that does not match the ordered key")
     return Issued(chain_pem=chain, private_key_pem=key_pem(key), expires=leaf.not_valid_after_utc.timestamp())
 
 

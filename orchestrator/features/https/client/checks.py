@@ -73,10 +73,11 @@ def _resolve_addresses(job: AcmeJob, name: str) -> list[str]:
         raise DomainProblem(DNS_RECORD, f"the lookup of {name} failed", advice) from error
 
 
-def _usable_addresses(job: AcmeJob, addresses: list[str]) -> list[str]:
-    """The addresses that the authority can reach: Let's Encrypt reaches no private ones.
+def _addresses_authority_can_reach(job: AcmeJob, addresses: list[str]) -> list[str]:
+    """Returns the addresses that the ACME authority can reach.
 
-    Another authority may be in a private network, even if its name is public."""
+    For Let's Encrypt, these are the public ones. For any other authority they are all, because it may be in a private
+    network."""
     is_public = issuer_host(job.spec.directory).endswith(".letsencrypt.org")
     return [address for address in addresses if not (is_public and is_private_host(address))]
 
@@ -92,7 +93,7 @@ def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
     if not addresses:
         advice = f"add an A record for {domain} with the public address of each proxy node"
         raise DomainProblem(DNS_RECORD, "DNS has no A or AAAA record for it", advice)
-    if not (usable := _usable_addresses(job, addresses)):
+    if not (usable := _addresses_authority_can_reach(job, addresses)):
         problem = f"{_describe_record(addresses[0])}, a private address that Let's Encrypt does not use"
         advice = f"use a public address, or {_BY_DNS}; if the internet sees other records, set --acme-resolver IP"
         raise DomainProblem(DNS_RECORD, problem, advice)
@@ -156,7 +157,7 @@ def _follow_redirects(job: AcmeJob, url: str, address: str, response: _Response)
         if target.scheme not in ports or target.port not in (None, *ports.values()) or not target.hostname:
             raise ValueError(f"the authority does not follow it to {target.scheme}://{target.netloc}")
         if target.hostname != previous:
-            if not (addresses := _usable_addresses(job, _resolve_addresses(job, target.hostname))):
+            if not (addresses := _addresses_authority_can_reach(job, _resolve_addresses(job, target.hostname))):
                 raise ValueError(f"{target.hostname} has no address that the authority uses")
             address = addresses[0]
         response = _http_get(job, url, address)

@@ -43,7 +43,7 @@ def check_settings(job: AcmeJob, domain: str) -> None:
     _lexicon_client(job, _challenge_record_name(job, domain))
 
 
-def check_zone(job: AcmeJob, domain: str) -> None:
+def check_zone_access(job: AcmeJob, domain: str) -> None:
     """Logs in to the provider, and reads the zone that would get the record. Raises DomainProblem."""
     name = _challenge_record_name(job, domain)
     client = _lexicon_client(job, name)
@@ -54,8 +54,8 @@ def check_zone(job: AcmeJob, domain: str) -> None:
 def _challenge_record_name(job: AcmeJob, domain: str) -> str:
     """Returns the name of the domain's TXT record for DNS-01.
 
-    If `_acme-challenge` has a CNAME, its target is returned. A CNAME from a wildcard record is ignored, because it
-    applies to every other label too."""
+    If `_acme-challenge` has a CNAME, its target is returned. A CNAME that comes from a wildcard record is ignored, because
+    it was not meant for ACME."""
     parent = domain.removeprefix(WILDCARD)
     name = f"{_LABEL}.{parent}"
     with contextlib.suppress(DNSException):  # the authority may still see the record
@@ -194,8 +194,8 @@ def _update_records_of_type(job: AcmeJob, name: str, type_: str, healthy: list[s
     """Adds the healthy addresses to the name's A or AAAA records, and removes the unwanted ones. Yields the problems.
 
     A record is removed only while the provider lists a healthy one. So one record always stays, and new ones copy its
-    attributes, such as the TTL. Each record is identified by its content, because lexicon's other ways to change a
-    record can hit the name's other records."""
+    attributes, such as the TTL. A record is deleted by its address, and never updated, because lexicon could otherwise
+    change the name's other records."""
     try:
         current = _list_address_records(job, name, type_)
         missing = [address for address in healthy if address not in current]

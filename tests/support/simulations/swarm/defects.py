@@ -72,7 +72,9 @@ DEFECTS = {
     ),
     "secret-of-update-is-removed": Defect(rules.WAY_BACK, 15, [(in_use, "_is_updating", _NEVER)]),
     "older-request-undoes-repair": Defect(
-        rules.NOTHING_OLDER, 10, [(module, "services_changed_since", _NOTHING) for module in (approval, deploying)]
+        rules.NOTHING_OLDER,
+        10,
+        [(module, "services_changed_since_request", _NOTHING) for module in (approval, deploying)],
     ),
     "manual-change-is-not-named": Defect(rules.NOTHING_OLDER, 3, [(deploy, "undone_changes", _NOTHING)]),
     "unstated-replicas-are-reset": Defect(

@@ -1,4 +1,4 @@
-"""Brings the files of the workspace to a commit, with those of its submodules and of Git LFS.
+"""Checks out a commit with its submodules and Git LFS files, in the directory that earlier polls have used.
 
 Git keeps an index of the files that it wrote, and so writes only those that differ.
 """
@@ -30,7 +30,7 @@ _SKIP = "set `update = none` for it in .gitmodules if the stack does not need it
 class FetchFailed(RepositoryUnreadable):
     """A fetch has failed although the server has just listed the branch.
 
-    The cause may be a commit that an earlier poll fetched, so a retry with an empty workspace may work."""
+    The cause may be a commit that an earlier poll fetched, so a retry with an empty Git directory may work."""
 
 
 class Submodule(NamedTuple):
@@ -51,9 +51,9 @@ class Checkout:
     ) -> None:
         self.commit = commit
         self._remote, self._credentials, self._directory, self._is_partial = remote, credentials, directory, is_partial
-        self._git_directory = Path(CACHE, "git", _digest(str(directory)))
+        self._git_directory = Path(CACHE, "git", _sha256_of(str(directory)))
         hashes = "sha1" if len(commit) == _SHA1_DIGITS else "sha256"
-        origin = _digest(f"{remote.url} {hashes} {is_partial}")
+        origin = _sha256_of(f"{remote.url} {hashes} {is_partial}")
         if (
             self._pop_marker("origin") != origin
             or len(list(self._git_directory.glob("objects/pack/*.pack"))) > MAX_PACKS
@@ -102,14 +102,15 @@ class Checkout:
                 raise RepositoryUnreadable(f"the server lacks its commit {self.commit[:7]}; push that commit") from None
 
     def write(self, path: str = "", nesting: int = 0) -> str:
-        """Writes this directory of the commit, with its submodules and LFS files. Returns the id of its tree."""
+        """Checks out the commit's directory `path` (by default all of it), with its submodules and LFS files. Returns the
+        id of its tree."""
         self._git("update-ref", "refs/fetched", self.commit)  # the next fetch tells the server that we have it
         tree = self._tree_id(path)
         entries = self._git("ls-tree", "-r", "-z", tree).split("\0")
-        submodules = list(self._submodules(entries, path))
+        submodules = list(self._submodules_to_check_out(entries, path))
         # Git neither removes the files of a submodule, nor rewrites a file whose attributes have changed.
         attributes = [each for each in entries if each.endswith(".gitattributes")]
-        layout = _digest(repr((attributes, [each.directory for each in submodules])))
+        layout = _sha256_of(repr((attributes, [each.directory for each in submodules])))
         if self._pop_marker("layout") != layout:
             empty_directory(self._directory)
         self._git("read-tree", "--reset", "-u", tree)
@@ -157,7 +158,7 @@ class Checkout:
         listed = self._git("config", "--null", "--list", "--no-includes", f"--blob={self.commit}:{file}")
         return dict(entry.partition("\n")[::2] for entry in listed.split("\0"))
 
-    def _submodules(self, entries: Sequence[str], path: str) -> Iterator[Submodule]:
+    def _submodules_to_check_out(self, entries: Sequence[str], path: str) -> Iterator[Submodule]:
         """Yields the submodules to check out. `entries` are the lines of `ls-tree`."""
         links = [each.split("\t", 1) for each in entries if each.startswith("160000 ")]
         settings = self._read_git_config(".gitmodules") if links else {}
@@ -172,7 +173,7 @@ class Checkout:
                 )
             if (remote := self._remote.submodule_remote(url)) is None:
                 raise CommitRefused(
-                    f'the submodule "{directory}" is at {server_for_messages(url)}, not on the followed server; '
+                    f'the submodule "{directory}" is at {server_for_messages(url)}, not on the server of its parent; '
                     f"mirror it there, or {_SKIP}"
                 )
             yield Submodule(directory, remote, entry.split()[2])
@@ -187,5 +188,5 @@ def empty_directory(directory: Path) -> None:
             entry.unlink()
 
 
-def _digest(text: str) -> str:
+def _sha256_of(text: str) -> str:
     return hashlib.sha256(os.fsencode(text)).hexdigest()

@@ -1,7 +1,8 @@
 """`python -m orchestrator.features.delivery.sources.confined.fetching` polls a repository from within a sandbox.
 
-It reads a job from its input, and prints the poll's result; both are JSON. If the branch has another commit than the
-known one, and if the sandbox has a workspace, it checks the followed directory out there, without `.git`.
+It reads a job from its input, and prints the poll's result; both are JSON. The job has `known_commit`, which the last poll
+found. If the branch has moved on, and a file system for the checkout is mounted, this checks out the repository's directory
+`path` there, without `.git`.
 """
 
 import json
@@ -39,7 +40,7 @@ def _resolve_ref(url: str, branch: str) -> tuple[str, str]:
     )
 
 
-def _fetch(job: dict[str, Any], credentials: Credentials) -> dict[str, str]:
+def _poll_repository(job: dict[str, Any], credentials: Credentials) -> dict[str, str]:
     ref, head = _resolve_ref(job["url"], job["branch"])
     if head == job["known_commit"] or not Path(WORKSPACE).exists():
         return {"commit": head}
@@ -55,7 +56,7 @@ def _one_line(text: str) -> str:
 def main() -> None:
     job = json.load(sys.stdin)
     try:
-        result = _fetch(job, configure_git(job))
+        result = _poll_repository(job, configure_git(job))
     except RepositoryUnreadable as error:
         result = {"error": str(error).replace(job["password"], "***") if job["password"] else str(error)}
     for name, limit in _MAX_TEXTS.items():

@@ -1,4 +1,4 @@
-"""`python launching.py CHANNEL FILE…` runs the container of a sandbox with crun or runc. All arguments are descriptors.
+"""`python launching.py CHANNEL FILE…` runs the container of a sandbox with crun or runc. The arguments are file descriptors.
 
 `unshare` starts it as the first process of new PID, mount and network namespaces. So the container's processes and files
 vanish with it, however it exits. The container shares its network, which has only listening sockets.
@@ -69,7 +69,7 @@ def _choose_runtime(names: list[str]) -> str:
 
 def main(channel: int, *files: int) -> int:
     if os.getpid() != 1:
-        raise OSError("this program needs namespaces of its own")
+        raise OSError("launching.py must be started by `unshare`, as the first process of a new PID namespace")
     preserved = range(_PRESERVED, _PRESERVED + len(files))
     caller = socket.socket(fileno=fcntl.fcntl(channel, fcntl.F_DUPFD_CLOEXEC, preserved.stop))
     copies = [fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, preserved.stop) for file in files]  # the numbers may overlap
@@ -82,11 +82,11 @@ def main(channel: int, *files: int) -> int:
     runtime = _choose_runtime(settings["runtimes"])
     command = (runtime, "run", f"--preserve-fds={len(files)}", "--no-new-keyring", "sandbox")
     container = subprocess.Popen(command, cwd=_BUNDLE, pass_fds=preserved)
-    threading.Thread(target=_kill_after, args=(caller, runtime, container), daemon=True).start()
+    threading.Thread(target=_kill_when_caller_closes, args=(caller, runtime, container), daemon=True).start()
     return container.wait()
 
 
-def _kill_after(caller: socket.socket, runtime: str, container: subprocess.Popen[bytes]) -> None:
+def _kill_when_caller_closes(caller: socket.socket, runtime: str, container: subprocess.Popen[bytes]) -> None:
     """Kills the container once the caller has closed the channel."""
     select.select([caller], [], [])
     while container.returncode is None:  # the runtime cannot kill a container that it is still creating

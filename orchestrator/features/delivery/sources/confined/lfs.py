@@ -4,7 +4,8 @@ One request asks for the download URLs, and further requests fetch the files. Th
 Those hosts get only the headers that the server gives for them, never our credentials. We do not run `git-lfs`, because it
 would pass some of those headers on at a redirect, and store each file twice.
 
-Git puts the pointers back at each checkout. So each downloaded file also has a hard link in the workspace's cache.
+Git puts the pointers back at each checkout. So each downloaded file also has a hard link in a cache directory, which
+outlasts the checkout.
 """
 
 import errno
@@ -130,7 +131,7 @@ class LfsDownloader:
         remote = self._remote
         if self._url and _server_of(self._url) != self._server:  # whoever can push could choose any host
             raise _ForbiddenLocation(
-                f"{server_for_messages(self._url)}, not on the followed server; remove `lfs.url` from .lfsconfig"
+                f"{server_for_messages(self._url)}, not on the repository's own server; remove `lfs.url` from .lfsconfig"
             )
         if self._url or remote.scheme != "ssh":
             return {"href": self._url or f"{remote.url.rstrip('/').removesuffix('.git')}.git/info/lfs"}
@@ -155,7 +156,7 @@ class LfsDownloader:
                 digest.update(chunk)
                 file.write(chunk)
         if digest.hexdigest() != pointer.oid:
-            raise RepositoryUnreadable("the download does not match the checksum in its LFS pointer")
+            raise RepositoryUnreadable("the download is damaged: it does not match the checksum in the commit")
 
     @contextmanager
     def _request(self, url: str, headers: Mapping[str, str], body: str | None = None) -> Iterator[HTTPResponse]:
@@ -241,4 +242,4 @@ def _errors_naming_file(pointer: LfsPointer) -> Iterator[None]:
             raise CommitTooLarge from None
         raise RepositoryUnreadable(f"{name}: {error}") from None
     except ValueError, LookupError, TypeError, AttributeError:
-        raise RepositoryUnreadable(f"{name}: the server's answer is not one of Git LFS") from None
+        raise RepositoryUnreadable(f"{name}: the server's answer is not a valid Git LFS response") from None

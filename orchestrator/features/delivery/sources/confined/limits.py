@@ -1,4 +1,4 @@
-"""The user, paths and resource limits of a sandbox. The code inside and outside of the sandbox both read them."""
+"""The user, paths and resource limits of the sandbox in which Git runs. Code inside and outside of it reads them."""
 
 USER = 65533  # not `nobody`, or the console's process could look into the sandbox
 # A connection to this port begins with the line `HOST:PORT`. The answer is a line too: empty, or why it is refused.

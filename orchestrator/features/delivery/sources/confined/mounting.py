@@ -1,4 +1,6 @@
-"""`python mounting.py IMAGE PLACE USER BYTES FILES` mounts the file system of a workspace. IMAGE is a descriptor.
+"""`python mounting.py IMAGE PLACE USER BYTES FILES` mounts an empty file system for a Git checkout at PLACE.
+
+IMAGE is the descriptor of the file that holds it. USER owns its directories, and BYTES and FILES limit its size.
 
 `unshare` starts it in a new mount namespace. It prints `ready` or an error, and keeps the namespace until its input ends.
 """

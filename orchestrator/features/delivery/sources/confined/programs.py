@@ -1,4 +1,4 @@
-"""Runs Git and ssh with the credentials of a source, and explains their failures."""
+"""Runs Git and ssh with the credentials of a repository, and explains their failures."""
 
 import base64
 import os
@@ -49,7 +49,7 @@ class Credentials(NamedTuple):
 
 
 def configure_git(job: dict[str, Any]) -> Credentials:
-    """Sets up Git and ssh with the job's credentials, and returns these. Git gets its settings through the environment."""
+    """Sets up Git and ssh with the credentials in `job`, and returns those. Git gets its settings through the environment."""
     for path, text in ((_KEY, job["ssh_key"]), (KNOWN_HOSTS, job["known_hosts"]), (_CA, job["ca_pem"])):
         path.touch(0o600)
         path.write_text(text and f"{text}\n")
@@ -90,7 +90,7 @@ def run(*command: str) -> str:
     if done.returncode == -signal.SIGXFSZ or _NO_SPACE.search(done.stderr) or not free_bytes():
         raise CommitTooLarge
     raise RepositoryUnreadable(
-        explain_git_error(done.stderr.decode(errors="replace")) or f"{command[0]} exited with {done.returncode}"
+        explain_git_error(done.stderr.decode(errors="replace")) or f"{command[0]} exited with code {done.returncode}"
     )
 
 

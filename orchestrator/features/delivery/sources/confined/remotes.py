@@ -1,4 +1,4 @@
-"""The URLs of repositories, and which of them are on the followed server. Pure."""
+"""Parses the URLs of Git repositories, and says whether a submodule is on the same server as its parent. Pure."""
 
 import posixpath
 import re
@@ -49,7 +49,7 @@ def parse_remote(url: str) -> Remote | None:
 
 
 def server_for_messages(url: str) -> str:
-    """The server of a URL, for messages. The rest of a URL may have a token."""
+    """Returns only the host and port of a URL, because the rest may contain a token that messages must not show."""
     remote = parse_remote(url)
     if remote is None:
         return "an unsupported URL"

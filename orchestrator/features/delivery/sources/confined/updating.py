@@ -1,4 +1,7 @@
-"""Updates the workspace to a new commit. If the files of earlier polls get in the way, it starts again without them."""
+"""Updates the *workspace*, the file system with a repository's checkout and Git data, to a new commit.
+
+If the fetch fails or space runs out, it deletes what earlier polls have left there, and tries once more.
+"""
 
 import errno
 import sys
@@ -47,7 +50,7 @@ def update_workspace(job: dict[str, Any], credentials: Credentials, ref: str, he
 
 
 def _check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: dict[str, str]) -> None:
-    """Fetches and writes the commit. It fills `result` step by step, because a refusal also names its commit."""
+    """Fetches and writes the commit. It fills `result` step by step, so that the commit's id is there even after an error."""
     if (remote := parse_remote(job["url"])) is None:
         raise RepositoryUnreadable("its URL names no server")
     try:

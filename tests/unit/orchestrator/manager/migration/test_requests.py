@@ -13,7 +13,7 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.features.delivery.releases.contents import capture_stack
-from orchestrator.features.delivery.requests.bases import services_changed_since
+from orchestrator.features.delivery.requests.bases import services_changed_since_request
 from orchestrator.manager.migration.requests import migrate_requests, stack_names
 from orchestrator.wording.requests import stage_of
 
@@ -76,4 +76,4 @@ def test_an_image_update_does_not_undo_a_release_that_served_during_its_rehearsa
     snapshot = migrated(web, stack, *served, release(stacks.RELEASE_STATE_PENDING, 0, request=1, rehearsal=REHEARSAL))
     (request,) = stack_named(snapshot, "shop").requests
     assert stage_of(request) == "rehearsing" and request.base
-    assert services_changed_since(snapshot, request, capture_stack(snapshot, "shop"), prune=False) == changed
+    assert services_changed_since_request(snapshot, request, capture_stack(snapshot, "shop"), prune=False) == changed

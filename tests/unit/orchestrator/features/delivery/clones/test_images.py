@@ -7,7 +7,11 @@ from swarm.v1.node_pb2 import ImageInfo
 from swarm.v1.stacks_pb2 import Release, Stack, StackContents, StackSpec
 
 from orchestrator.core.store import Create, Remove, Snapshot, Store, kinds
-from orchestrator.features.delivery.clones.images import next_image_removals, record_built_images, removable_images
+from orchestrator.features.delivery.clones.images import (
+    images_to_remove_from_node,
+    next_image_removals,
+    record_built_images,
+)
 from orchestrator.features.delivery.clones.removal import down_nodes_with_data
 
 OWN, OTHER = "sha256:" + "a" * 64, "sha256:" + "b" * 64
@@ -45,7 +49,7 @@ def test_a_stack_owns_only_what_it_has_built_under_its_own_tag() -> None:
     ],
 )
 def test_a_node_removes_the_names_and_images_of_the_stack(id_: str, names: list[str], removed: list[str]) -> None:
-    assert list(removable_images(swarm(), STACK, [ImageInfo(id=id_, names=names)])) == removed
+    assert list(images_to_remove_from_node(swarm(), STACK, [ImageInfo(id=id_, names=names)])) == removed
 
 
 @pytest.mark.parametrize(
@@ -58,7 +62,7 @@ def test_a_node_removes_the_names_and_images_of_the_stack(id_: str, names: list[
     ],
 )
 def test_an_image_that_others_use_stays(user: object) -> None:
-    assert not list(removable_images(swarm(user), STACK, [ImageInfo(id=OWN, names=[TAG])]))
+    assert not list(images_to_remove_from_node(swarm(user), STACK, [ImageInfo(id=OWN, names=[TAG])]))
     assert not next_image_removals(swarm(user), STACK)
 
 

@@ -87,7 +87,7 @@ class Followed:
 
     def exit(self, error: SwarmError | None = None, now: float = 0.0) -> None:
         with self.ledger() as ledger:
-            deployments.record_exit(ledger, error.exit_code if error else 0, str(error or ""), now)
+            deployments.record_deploy_process_exit(ledger, error.exit_code if error else 0, str(error or ""), now)
         self.settle()
 
     def settle(self) -> None:

@@ -20,7 +20,7 @@ from orchestrator.core.objects.sources import check_update
 from orchestrator.core.store import Create, Snapshot, Store
 from orchestrator.core.teams.sources import admit_release, limit_build_request
 from orchestrator.features.delivery.sources import repository
-from orchestrator.features.delivery.sources.repository import lfs_addresses, may_connect
+from orchestrator.features.delivery.sources.repository import allowed_lfs_addresses, may_connect
 from orchestrator.validation.sources import check_source_spec, server_of
 
 URL = "https://git.test/shop.git"
@@ -168,9 +168,9 @@ def test_a_repository_must_be_open_to_the_tasks_of_the_team(place: str, entries:
 
 @pytest.mark.parametrize("host", ["127.0.0.2", "0.0.0.0", "::1", "::ffff:127.0.0.1"])
 async def test_only_a_server_on_loopback_may_name_loopback_for_its_lfs_files(host: str) -> None:
-    assert await lfs_addresses(state(), None, ["127.0.0.1"], host, 443) == [host]
+    assert await allowed_lfs_addresses(state(), None, ["127.0.0.1"], host, 443) == [host]
     with pytest.raises(PermissionDenied, match="loopback address"):
-        await lfs_addresses(state(), None, ["192.0.2.1"], host, 443)
+        await allowed_lfs_addresses(state(), None, ["192.0.2.1"], host, 443)
 
 
 def resolving_to(monkeypatch: pytest.MonkeyPatch, *addresses: str) -> None:
@@ -184,25 +184,25 @@ def resolving_to(monkeypatch: pytest.MonkeyPatch, *addresses: str) -> None:
 async def test_only_a_private_server_may_name_private_hosts_for_its_lfs_files(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`lfs_addresses` connects to nothing."""
+    """`allowed_lfs_addresses` connects to nothing."""
     resolving_to(monkeypatch, address)
     for server in (["10.0.0.2"], ["127.0.0.1"]):
-        assert await lfs_addresses(state(), None, server, "files.test", 443) == [address]
+        assert await allowed_lfs_addresses(state(), None, server, "files.test", 443) == [address]
     for server in (["192.0.2.1"], ["192.0.2.1", "10.0.0.2"], ["192.0.2.1", "127.0.0.1"]):
         with pytest.raises(PermissionDenied, match="private address"):
-            await lfs_addresses(state(), None, server, "files.test", 443)
+            await allowed_lfs_addresses(state(), None, server, "files.test", 443)
 
 
 async def test_a_public_address_of_an_lfs_host_opens_none_of_its_others(monkeypatch: pytest.MonkeyPatch) -> None:
     resolving_to(monkeypatch, "10.0.0.7", "::ffff:7f00:1", "198.51.100.7")
-    assert await lfs_addresses(state(), None, ["192.0.2.1"], "files.test", 443) == ["198.51.100.7"]
+    assert await allowed_lfs_addresses(state(), None, ["192.0.2.1"], "files.test", 443) == ["198.51.100.7"]
 
 
 async def test_the_rules_of_a_team_decide_about_private_lfs_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     resolving_to(monkeypatch, "10.0.0.7")
     monkeypatch.setattr(repository, "_is_local_address", lambda _: False)
     allowed = TeamSpec(allowed=["egress=10.0.0.7"])
-    assert await lfs_addresses(state(), allowed, ["192.0.2.1"], "files.test", 443) == ["10.0.0.7"]
+    assert await allowed_lfs_addresses(state(), allowed, ["192.0.2.1"], "files.test", 443) == ["10.0.0.7"]
 
 
 def test_stored_credentials_cannot_be_sent_to_another_server() -> None:
