@@ -547,7 +547,7 @@ class Manager:
                 self._observer.watch_traffic,
                 lambda snapshot, seconds: read_traffic(snapshot, self._channels.to_agent, seconds),
             ),
-            "first reports": partial(self._observer.watch_start, self._dispatcher.knows_nodes),
+            "first reports": partial(self._observer.watch_start, self._dispatcher.are_node_states_current),
             "dates of findings": self._observer.watch_findings,
             "other managers": self._observer.watch_managers,
             "causes of silence": partial(self._observer.watch_silent_nodes, self._examine),

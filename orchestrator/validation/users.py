@@ -33,4 +33,4 @@ def check_proves_no_node(field: str, name: str) -> None:
     """Raises InvalidArgument if a name in the certificate of a user or a server would pass for that of a node."""
     plain = name.lower().rstrip(".")
     if plain in (MANAGER_TLS_NAME, WORKER_TLS_NAME) or is_id(plain):
-        raise InvalidArgument(f"{field}: {name!r} is how a node proves itself; choose another")
+        raise InvalidArgument(f"{field}: {name!r} is reserved for the certificates of nodes; choose another")

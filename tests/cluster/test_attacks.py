@@ -309,7 +309,7 @@ asyncio.run(join("{wrong}", ["{address}"], files=files, hostname="x", advertise_
 
     after, answer = asyncio.run(flood())
     assert (after - before) * os.sysconf("SC_PAGE_SIZE") < 64 << 20
-    assert "the join token is of this cluster but not valid" in answer
+    assert "the join token belongs to this swarm but is not valid" in answer
 
 
 @pytest.mark.exclusive

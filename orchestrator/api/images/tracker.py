@@ -81,7 +81,7 @@ class TrackerService(ImageTrackerServicer):
                 now = self.clock.monotonic()
                 self._tracker.forget_unused(now)
                 self._permits = {node_id: until for node_id, until in self._permits.items() if now < until}
-                self._searches = {key: each for key, each in self._searches.items() if self._tracker.knows(key)}
+                self._searches = {key: each for key, each in self._searches.items() if self._tracker.is_tracking(key)}
         finally:
             searches, self._searches, self._tracker = self._searches, {}, Tracker(self._can_send)
             await cancel_and_wait(*(search.task for search in searches.values()))
@@ -111,7 +111,7 @@ class TrackerService(ImageTrackerServicer):
                 raise PermissionDenied(f"node {node_name(node)} has no task with the image {digest}")
             response.refusal = _refusal(snapshot, node, "NAME")
             return response
-        if not self._tracker.knows(key):
+        if not self._tracker.is_tracking(key):
             holders = likely_holders(snapshot, node, digest, self._failover_services(node, digest))
             self._tracker.add_holders(key, sorted(holders), now)
         if own:

@@ -108,7 +108,10 @@ class Dispatcher:
 
     @property
     def log_position(self) -> tuple[int, int]:
-        """The cluster's epoch and the index of the newest applied log entry. Agents compare these to detect a stale manager."""
+        """The cluster's epoch and the index of the newest applied log entry. Agents compare these to detect a stale manager.
+
+        Each recovery or restore of the swarm begins a new epoch.
+        """
         cluster = self.snapshot.cluster
         return (cluster.epoch if cluster is not None else 0, self._store.snapshot().index)
 
@@ -252,7 +255,7 @@ class Dispatcher:
         return list(self._sessions.values())
 
     def session_of(self, node_id: str) -> AgentSession | None:
-        """The node's session. None also if it has several, because one may be that of a cloned host."""
+        """The node's session. None if it has none, or if it has several, because one may then be that of a cloned host."""
         ids = self._by_node.get(node_id, ())
         return self._sessions[next(iter(ids))] if len(ids) == 1 else None
 
@@ -293,7 +296,7 @@ class Dispatcher:
                 session.outbox.queue_status_ack(sequence, urgent=not self._is_throttled)
 
     def send_leases(self, session_id: str, leases: dispatcher.Leases) -> None:
-        """Passes the leader's response to the agent that requested leases."""
+        """Sends an agent the leader's answer to its request for leases, which let it keep tasks that must never run twice."""
         session = self._sessions.get(session_id)
         if session is not None:
             session.outbox.queue_leases(leases)
@@ -415,14 +418,14 @@ class Dispatcher:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(delay if math.isfinite(delay) else None):
                         await self._enqueued.wait()
-            batch = self._queue.take(self.clock.monotonic())
+            batch = self._queue.take_ready(self.clock.monotonic())
             for outbox in batch:
                 outbox.allow_sending()
             if len(batch) == BATCH:
                 await self._call_priority.yield_to_calls()
 
     async def _send_implicit_acks(self) -> None:
-        """Acknowledges changes of large services on behalf of the agents that did not get them.
+        """Acknowledges changes of large services on behalf of the agents that did not need them.
 
         An agent with only a sample of a service's endpoints misses most changes, but the leader waits for every node.
         This loop is idle while no task stops. An update of routes may then wait for the watermark until its deadline.

@@ -75,7 +75,7 @@ class DispatcherService:
         self._sessions.add_to(server.server)
         add_DispatcherRelayServicer_to_server(RelayServicer(self.hub, self._leader_side_if_leading), server.server)
 
-    def knows_nodes(self) -> bool:
+    def are_node_states_current(self) -> bool:
         """Whether the states of the nodes in the store can be trusted after a start or an election.
 
         On the leader, each node must have connected or be down. A follower must have heard from its leader recently.
@@ -105,4 +105,4 @@ class DispatcherService:
         for status in self._consensus.status().members:
             if status.member.node_id == leader_id:
                 return open_channel(status.member.address, self._tls(), leader_id, SMALL_RESPONSES)
-        raise Unavailable(f"the address of the leader {leader_id} is not known")
+        raise Unavailable(f"this manager does not know the address of the leader {leader_id} yet")

@@ -66,7 +66,7 @@ class SessionRefusal:
     message: str
 
 
-async def _next_messages(session: AgentSession) -> list[bytes]:
+async def _next_messages_or_keepalive(session: AgentSession) -> list[bytes]:
     try:
         async with asyncio.timeout(aligned(seconds_of(session.settings.keepalive_period))):
             return await session.outbox.next_messages()
@@ -127,7 +127,7 @@ class SessionServicer:
         return await run_scan(self._hub.store_snapshot(), users)
 
     async def check_leave(self, request: dispatcher.CheckLeaveRequest, context: Any) -> dispatcher.CheckLeaveResponse:
-        """Says why the calling node must not leave the swarm, if it has data that exists nowhere else.
+        """Returns why the calling node must not leave the swarm: it has data that exists nowhere else. Empty if it may leave.
 
         Raises Unavailable if this manager's replica may be outdated.
         """
@@ -162,7 +162,7 @@ class SessionServicer:
         del hello  # the session has a smaller one
         reader = asyncio.create_task(self._read_messages(session, source, requests, check_caller))
         try:
-            while messages := await _next_messages(session):
+            while messages := await _next_messages_or_keepalive(session):
                 check_caller()
                 if not await _write_all(context, messages):
                     return
@@ -181,7 +181,7 @@ class SessionServicer:
                 f"the agent did not send its first message (hello) within {HELLO_TIMEOUT:g} s"
             ) from error
         if first.WhichOneof("message") != "hello":
-            raise InvalidArgument("the first message of a session must be the agent's hello")
+            raise InvalidArgument("an agent's first message must identify it (hello), but did not; this is a bug")
         check_hello(first.hello)
         return first.hello
 
@@ -194,7 +194,8 @@ class SessionServicer:
         cluster = hub.snapshot.cluster
         if cluster is not None and hello.cluster_id and hello.cluster_id != cluster.id:
             raise Unauthenticated(
-                f"node {node_id} belongs to the swarm {hello.cluster_id}, but this manager belongs to the swarm {cluster.id}"
+                f"node {node_id} belongs to the swarm {hello.cluster_id}, but this manager belongs to the swarm "
+                f"{cluster.id}; to move it, let its host leave and join again"
             )
         if hub.session_count >= MAXIMUM_SESSIONS:
             raise ResourceExhausted(
@@ -216,7 +217,7 @@ class SessionServicer:
         )
 
     def _check_version(self, node_id: str, hello: dispatcher.SessionHello) -> None:
-        """Raises FailedPrecondition if the agent would misread its assignments. The leader then records its version."""
+        """Raises FailedPrecondition if the agent is too old to understand this manager. The leader then records its version."""
         if is_too_old(hello.description):
             if not self._session_rate.take(node_id, self._hub.clock.monotonic()):
                 self._hub.report_outdated_agent(node_id, hello.description)
@@ -243,7 +244,7 @@ class SessionServicer:
             log.warning("closing the session of node %s: %s", session.node_id, error)
             outbox.end_session(dispatcher.SESSION_END_REASON_UNSPECIFIED, str(error))
         except Exception:
-            log.exception("cannot handle a message of node %s", session.node_id)
+            log.exception("cannot handle a message of node %s, which will reconnect; this is a bug", session.node_id)
             raise
         finally:
             outbox.end_session(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent's stream ended")
@@ -278,9 +279,7 @@ class SessionServicer:
                 check_node_may_change_address(self._hub.snapshot, session.node_id, message.description.address, source)
                 self._hub.description_changed(session, message.description)
             case "hello":
-                raise InvalidArgument(
-                    "the agent sent a second hello; it is only allowed as the first message of a session"
-                )
+                raise InvalidArgument("the agent sent its opening message (hello) twice in one session; this is a bug")
             case _:
                 pass  # a plain heartbeat, which `_read_messages` has recorded, or a message of a newer version
 
@@ -292,7 +291,8 @@ class SessionServicer:
         """
         if len(batch.updates) > STATUS_BATCH_LIMIT:
             raise InvalidArgument(
-                f"the agent sent {len(batch.updates)} task statuses in one message; the limit is {STATUS_BATCH_LIMIT}"
+                f"the agent sent {len(batch.updates)} task statuses in one message, but the limit is {STATUS_BATCH_LIMIT}; "
+                "this is a bug"
             )
         while len(batch.updates) > STATUSES_PER_TURN:
             self._hub.queue_statuses(session, dispatcher.StatusBatch(updates=batch.updates[:STATUSES_PER_TURN]))

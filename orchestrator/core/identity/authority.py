@@ -61,13 +61,13 @@ class Subject:
 
 
 def tls_names(subject: Subject) -> tuple[str, ...]:
-    """The alternative names in the subject's certificate. Raises InvalidArgument if the subject may not have them.
+    """The alternative names (SANs) in the subject's certificate. Raises InvalidArgument if the subject may not have them.
 
     Peers recognise a node by its id and by the names `swarm-manager` and `swarm-worker`, so only nodes may have these.
     The rule also applies to the CN, because some TLS libraries check it if there are no alternative names.
     """
     if subject.name.lower().rstrip(".") in (MANAGER_TLS_NAME, WORKER_TLS_NAME, "localhost"):
-        raise InvalidArgument(f"name: {subject.name!r} is how a node proves itself; choose another")
+        raise InvalidArgument(f"name: {subject.name!r} is reserved for the certificates of nodes; choose another")
     if subject.addresses and subject.role is not Role.SERVER:
         raise InvalidArgument("addresses: only a server's certificate carries addresses")
     if subject.role in _NODE_TLS_NAMES:
@@ -77,7 +77,7 @@ def tls_names(subject: Subject) -> tuple[str, ...]:
     if subject.role is Role.SERVER and not subject.addresses:
         raise InvalidArgument("addresses: a server's certificate needs at least one host name or IP address")
     if subject.role not in (Role.ADMIN, Role.VIEWER, Role.USER, Role.SERVER):
-        raise InvalidArgument(f"role: no certificate can carry {subject.role.value!r}")
+        raise InvalidArgument(f"role: the swarm issues no certificates with the role {subject.role.value!r}")
     return subject.addresses
 
 
@@ -95,12 +95,16 @@ class RootAuthority:
             self._certificate = x509.load_pem_x509_certificate(certificate_pem)
             key = serialization.load_pem_private_key(private_key_pem, None)
         except (ValueError, TypeError) as error:
-            raise InternalError(f"the cluster's CA cannot be read: {error}") from error
+            raise InternalError(
+                f"the swarm's stored CA is damaged, so no certificate can be issued: {error}"
+            ) from error
         if (
             not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
             or key.public_key() != self._certificate.public_key()
         ):
-            raise InternalError("the cluster's CA certificate and private key do not belong together")
+            raise InternalError(
+                "the swarm's CA certificate and private key do not belong together, so no certificate can be issued"
+            )
         self._key = key
         self.certificate_pem = certificate_pem
         self._private_key_pem = private_key_pem
@@ -187,7 +191,7 @@ class RootAuthority:
         name, names = subject.name, tls_names(subject)
         if not 0 < len(name.encode()) <= MAX_NAME or not name.isprintable():
             raise InvalidArgument(
-                f"name: {name[:MAX_NAME]!r} must be printable characters, 1 to {MAX_NAME} bytes of them"
+                f"name: {name[:MAX_NAME]!r} must consist of printable characters, and be 1 to {MAX_NAME} bytes long"
             )
         public_key = public_key_of_request(csr_pem)
         # A certificate without alternative names belongs to a user and must not work for a server.
@@ -308,14 +312,16 @@ def _authority_key_identifier(certificate: x509.Certificate) -> x509.AuthorityKe
 def public_key_of_request(csr_pem: bytes) -> CertificatePublicKeyTypes:
     """The public key of a signing request. Raises InvalidArgument if the request was not signed with this key."""
     if len(csr_pem) > MAX_CSR_BYTES:
-        raise InvalidArgument(f"the signing request is larger than {MAX_CSR_BYTES} bytes")
+        raise InvalidArgument(
+            f"the signing request is larger than {MAX_CSR_BYTES} bytes; send only the request, in PEM"
+        )
     try:
         request = x509.load_pem_x509_csr(csr_pem)
         valid, key = request.is_signature_valid, request.public_key()
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise InvalidArgument(f"the signing request is not a PKCS 10 request in PEM: {error}") from error
     if not valid:
-        raise InvalidArgument("the signing request is not signed with its own key")
+        raise InvalidArgument("the signing request is not signed with its own key; create a new request")
     if isinstance(key, rsa.RSAPublicKey) and key.key_size >= SMALLEST_RSA_KEY:
         return key
     if isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, (ec.SECP256R1, ec.SECP384R1)):

@@ -107,7 +107,7 @@ class UnlistedCertificates:
         self._noticed = asyncio.Event()
 
     def notice(self, peer: Peer) -> None:
-        """Notes a user's certificate that the cluster does not list yet. Called for each caller of this manager."""
+        """Queues the caller's certificate for the cluster's list, if it is a user's and is not listed yet."""
         cluster = self._store.snapshot().cluster
         if cluster is None or cluster.lists_all_certificates or peer.role not in _USER_ROLES or not peer.serial:
             return

@@ -64,7 +64,7 @@ type CheckClock = Callable[
 
 
 async def _trust_clock() -> None:
-    """Accepts this manager's clock without a check, which suits a manager that is alone."""
+    """The default `CheckClock`: it accepts this manager's clock, because a single manager has no other to compare with."""
 
 
 @dataclass(eq=False)
@@ -291,14 +291,14 @@ def role_of_secret(cluster: types_pb2.Cluster, secret: str) -> types_pb2.NodeRol
         if expected and hmac.compare_digest(expected.encode(), secret.encode()):
             return role
     raise Unauthenticated(
-        "the join token is of this cluster but not valid (any more): it may have been rotated; "
+        "the join token belongs to this swarm but is not valid, probably because it was rotated; "
         "`swarmctl swarm join-token worker` on a manager prints the current one"
     )
 
 
 def _check_join_request(request: enrolment_pb2.JoinRequest) -> None:
     if not request.request_id:
-        raise InvalidArgument("request_id: an id that the host makes up is needed, so that it can repeat the request")
+        raise InvalidArgument("request_id: give a unique id, with which the host can safely repeat the request")
     if not 0 < len(request.hostname) <= MAX_HOSTNAME or not request.hostname.isprintable():
         raise InvalidArgument(
             f"hostname: {request.hostname[:MAX_HOSTNAME]!r} must be 1 to {MAX_HOSTNAME} printable characters; rename the host"

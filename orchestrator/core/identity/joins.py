@@ -54,9 +54,9 @@ def _check_may_join_behind_nat(snapshot: Snapshot, hostname: str, address: str, 
 
 
 def _check_nat_address_unused(snapshot: Snapshot, hostname: str, address: str) -> None:
-    """Raises FailedPrecondition if another ready node advertises this address behind 1:1 NAT.
+    """Raises FailedPrecondition if a host behind 1:1 NAT advertises the address of another ready node.
 
-    A host cannot check an address that is on none of its interfaces."""
+    The host cannot notice that mistake itself, because its public address is on none of its interfaces."""
     for node in snapshot.nodes:
         is_other = node.status.state == types.NODE_STATE_READY and node.description.hostname != hostname
         if is_other and node.description.address == address:

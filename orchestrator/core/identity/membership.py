@@ -251,5 +251,5 @@ def _check_default_networks_get_subnets(changes: list[Change], address: str) -> 
 def split_advertised(address: str) -> tuple[str, int]:
     """Converts HOST, HOST:PORT or [V6]:PORT to (HOST, cluster port). Raises InvalidArgument."""
     if not address:
-        raise InvalidArgument("address: the address that the node advertises is needed")
+        raise InvalidArgument("address: the node advertises no address; give one with --advertise-addr")
     return split_address(with_default_port(address, CLUSTER_PORT))

@@ -21,18 +21,18 @@ def set_monitoring(snapshot: Snapshot, *, enabled: bool, now: float) -> list[Cha
     if cluster.HasField("monitoring") == enabled:
         return []
     if enabled:
-        cluster.monitoring.CopyFrom(_new_keys(now))
+        cluster.monitoring.CopyFrom(_new_token_and_certificate(now))
     else:
         cluster.ClearField("monitoring")
     return [Update(cluster)]
 
 
 def task_token(keys: MonitoringKeys) -> str:
-    """The token of the swarm's own Prometheus. Unlike `keys.token`, it also reads the metrics of tasks."""
+    """The token for the Prometheus that swarmctl deploys. Unlike `keys.token`, it also reads the metrics of tasks."""
     return hmac.digest(keys.key_pem, b"tasks", "sha256").hex() if keys.token else ""
 
 
-def _new_keys(now: float) -> MonitoringKeys:
+def _new_token_and_certificate(now: float) -> MonitoringKeys:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, MONITORING_SERVER_NAME)])
     certificate = (

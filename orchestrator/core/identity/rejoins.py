@@ -86,8 +86,8 @@ def authorize_tokenless_rejoin(
 def _is_connected_to_managers(node: Node, peer: Peer, now: float) -> bool:
     """Whether the process that `peer` claims to be, the node's agent or its manager, has a session with the managers.
 
-    The node's state alone does not show that: after the whole swarm was off, all nodes are still marked as ready. So a
-    node whose newest certificate has expired has no session."""
+    The node's state alone does not show that: after the whole swarm was off, all nodes are still marked as ready. So the
+    result is also false if the node's newest certificate has expired, because it cannot connect with that."""
     if peer.role is Role.MANAGER and node.manager.has_own_certificate:
         return False  # with autolock, the session is the agent's
     has_expired = 0 < seconds_of(node.description.certificate_expires_at) <= now

@@ -84,5 +84,5 @@ def revoke(cluster: types_pb2.Cluster, node_id: str, now: float, *, epoch: int =
 
 
 def longest_validity(cluster: types_pb2.Cluster) -> float:
-    """Seconds after which a node's certificate issued now has certainly expired, even if the setting changes."""
+    """The longest time in seconds for which a node's certificate is valid: the configured or the default validity."""
     return max(NODE_VALIDITY, seconds_of(cluster.spec.node_certificate_validity))

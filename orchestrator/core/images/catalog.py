@@ -5,6 +5,9 @@ An image has one *variant* for each platform. A *holder* is a node that keeps a 
 The id of an `Image` is the digest that services pin: the image id if it has one platform, else the digest of its index.
 
 There is one `Image` for each digest, not for each name, so an image that a revision pins outlives its tag.
+
+A *revision* is one version of a service's spec, and a *release* is one deployment of a stack. To *publish* an image is to
+store it in the swarm under a name.
 """
 
 from collections.abc import Set
@@ -25,7 +28,7 @@ def table(snapshot: Snapshot) -> ImageTable:
 
 
 def default_registry(snapshot: Snapshot) -> str:
-    """The registry of image names that name none. Empty means Docker Hub."""
+    """The registry that is used if an image name includes none. Empty means Docker Hub."""
     return snapshot.cluster.spec.default_registry if snapshot.cluster else ""
 
 

@@ -1,8 +1,8 @@
-"""Limits how many unused images and names the deployments leave among the swarm's own images. Pure.
+"""Limits how many unused images and names deployments leave behind in the swarm's own image store. Pure.
 
-An image is *expendable* if only deployments named it, and nothing needs it any more. The oldest ones lose their names
-if there are too many, or if they are too old; `holders` makes that change. An image that did not change gets a name
-from each deployment, and loses the oldest names when it is next published (`publishing`).
+An image is *expendable* if all its names came from deployments, and nothing needs it any more. The oldest ones lose their
+names if there are too many, or if they are too old; `holders` makes that change. An image that stays the same over many
+deployments gets a name from each, and loses the oldest names when it next gets one (`publishing`).
 
 A swarm that was upgraded from a release without these limits delays its first clean-up. Meanwhile, higher limits apply.
 They are half of what the store allows, so that deployments keep working however long the delay lasts.

@@ -1,5 +1,7 @@
 """Chooses the nodes that keep the swarm's own images, and removes the images that have neither a name nor a use. Pure.
 
+The swarm's *own* images are stored on its nodes instead of in a registry.
+
 An image has one *variant* for each platform. A node that keeps a variant is its *holder*. An image that is in use has
 `COPIES` holders, and so have its base images. An unused image with a name has one holder. A new holder fetches the
 image and confirms that. A holder is released only when enough others have confirmed. So a lost, drained or full node
@@ -109,7 +111,7 @@ class ImageHolders:
             self._lacking_holders.discard(id_)
             self._next_check_at.pop(id_, None)
             if (image := images.get(id_)) is not None:
-                decision = _decide_for_image(nodes, image, now, is_expired=id_ in expired)
+                decision = _update_or_remove_image(nodes, image, now, is_expired=id_ in expired)
                 changes += decision.changes
                 if decision.wake_at is not None:
                     self._next_check_at[id_] = decision.wake_at
@@ -132,7 +134,7 @@ def can_hold_images(node: Node | None) -> bool:
 
 
 def missing_holder_count(snapshot: Snapshot, image: Image, variant: ImageVariant) -> int:
-    """How many more nodes should keep the variant, as far as the swarm has nodes that could."""
+    """How many more nodes should keep the variant. The goal is at most the number of nodes that could, and at least one."""
     if image.expendable or not (image.used or image.names):
         return 0
     able = list(islice(filter(can_hold_images, snapshot.nodes), _wanted_holder_count(snapshot, image)))
@@ -154,15 +156,17 @@ class _HolderChooser:
 
     def nodes_that_may_have_image(self, image: Image, without: Collection[str]) -> list[Node]:
         """Nodes that may have the image already: those with its tasks, and the managers, where users build and restore."""
-        return self._first_candidates(chain(self._nodes_running_image(image), self.snapshot.nodes.managers()), without)
+        return self._first_nodes_able_to_hold(
+            chain(self._nodes_running_image(image), self.snapshot.nodes.managers()), without
+        )
 
     def choose_holder(self, image: Image, without: Collection[str], zones: Collection[str]) -> Node | None:
         """The best further holder of the image, or None. The nodes in `without` are excluded.
 
         Nodes outside `zones` come first, then nodes with tasks of the image, then nodes that hold few images."""
         ranked = self._nodes_by_image_count
-        candidates = self._first_candidates(self._nodes_running_image(image), without)
-        candidates += self._first_candidates(iter(ranked), without)
+        candidates = self._first_nodes_able_to_hold(self._nodes_running_image(image), without)
+        candidates += self._first_nodes_able_to_hold(iter(ranked), without)
         best = min(candidates, key=lambda node: bool(zone_of(node)) and zone_of(node) in zones, default=None)
         for place, node in enumerate(ranked[: CANDIDATES + len(without)]):
             if node is best:
@@ -181,12 +185,12 @@ class _HolderChooser:
         return filter(None, map(self.snapshot.nodes.get, sorted(found)))
 
     @staticmethod
-    def _first_candidates(nodes: Iterator[Node], without: Collection[str]) -> list[Node]:
+    def _first_nodes_able_to_hold(nodes: Iterator[Node], without: Collection[str]) -> list[Node]:
         fitting = (node for node in nodes if node.id not in without and can_hold_images(node))
         return list({node.id: node for node in islice(fitting, CANDIDATES)}.values())
 
 
-def _decide_for_image(nodes: _HolderChooser, stored: Image, now: float, *, is_expired: bool) -> Decision:
+def _update_or_remove_image(nodes: _HolderChooser, stored: Image, now: float, *, is_expired: bool) -> Decision:
     image = copy_of(stored)
     image.used = catalog.is_used(nodes.snapshot, image)
     for variant in image.variants:
@@ -250,9 +254,9 @@ def _adjust_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, 
 def _release_other_holders(
     snapshot: Snapshot, variant: ImageVariant, kept: Sequence[ImageHolder], now: float
 ) -> float | None:
-    """Releases all holders but `kept`, or returns when that is safe.
+    """Releases all holders but `kept`. If that is not safe yet, it returns the time at which it will be.
 
-    A node that has just come back may still report that it lost the image."""
+    It is not safe while one of the `kept` nodes has just come back, because it may still report that it lost the image."""
     settled_at = max(seconds_of(snapshot.nodes[each.node_id].status.since) for each in kept) + SETTLE_DELAY
     if len(variant.holders) > len(kept) and now < settled_at:
         return settled_at
@@ -261,14 +265,14 @@ def _release_other_holders(
 
 
 def _ask_nodes_that_may_have_image(nodes: _HolderChooser, image: Image, variant: ImageVariant, now: float) -> None:
-    """No holder can send the variant, so nodes that may have their own copy become unconfirmed holders."""
+    """Adds the nodes that may have a local copy as unconfirmed holders. This is for a variant that no holder can send."""
     for node in nodes.nodes_that_may_have_image(image, _holder_ids(variant)):
         if len(variant.holders) < MAX_HOLDERS:
             variant.holders.add(node_id=node.id, since=timestamp(now))
 
 
 def _add_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, missing: int, now: float) -> float | None:
-    """Adds holders until `missing` nodes fetch the variant. Returns when the first fetch times out, or None."""
+    """Adds holders until `missing` nodes fetch the variant. Returns the time at which the first fetch times out, or None."""
     snapshot, usable = nodes.snapshot, _usable_holders(nodes.snapshot, variant)
     fetching = _fetching_holders(snapshot, variant, now)
     for _ in range(missing - len(fetching)):

@@ -1,5 +1,6 @@
 """Decides what changes when one of the swarm's own images gets a name (is *published*), or loses one. Pure.
 
+The swarm's *own* images are stored on its nodes instead of in a registry.
 An image has one *variant* for each platform. A *holder* is a node that keeps a variant for the swarm.
 """
 
@@ -43,7 +44,7 @@ def image_from_variants(variants: Sequence[ImageVariant]) -> Image:
     by_platform = {show_platform(variant.platform): variant for variant in variants}
     if len(by_platform) < len(variants):
         platforms = ", ".join(show_platform(variant.platform) for variant in variants)
-        raise InvalidArgument(f"an image can have each platform only once, but its parts are for {platforms}")
+        raise InvalidArgument(f"an image can have each platform only once, but the given images are for {platforms}")
     ordered = [by_platform[platform] for platform in sorted(by_platform)]
     if len(ordered) == 1:
         return Image(id=ordered[0].image_id, variants=ordered)
@@ -101,9 +102,10 @@ def publish(
 
 
 def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inputs: str, now: float) -> list[Change]:
-    """The changes that publish a build. The name keeps an available image that another node built from the same `inputs`.
+    """The changes that publish a built image under the `names`.
 
-    Each node has its own build cache. Without this, a deploy through another node would restart all services."""
+    If another node built the name's current image from the same `inputs`, and it is still available, the name stays on that
+    image. Each node has its own build cache, so a deploy through another node would otherwise restart all services."""
     if not inputs or not names:
         return publish(snapshot, offered, names, now)
     build = LastBuild(inputs=inputs, node_id=offered.variants[0].holders[0].node_id, image_id=offered.id)
@@ -147,7 +149,7 @@ def unpinned_service_warnings(snapshot: Snapshot, names: Collection[str]) -> lis
             noun, example = ("services", "SERVICE") if len(users) > 1 else ("service", users[0])
             warnings.append(
                 f"{name} is used without a digest by the {noun} {some_of(users)}, so other nodes do not "
-                f"get it until `swarmctl service update --image {name} {example}`"
+                f"get it until you run `swarmctl service update --image {name} {example}`"
             )
     return warnings
 
@@ -161,7 +163,7 @@ def find_image(snapshot: Snapshot, reference: str) -> Image:
 
 
 def unpublish(snapshot: Snapshot, reference: str, *, force: bool) -> list[Change]:
-    """Removes a name. Raises NotFound, and InUse if services use it, unless forced."""
+    """The change that removes a name from its image. Raises NotFound, and InUse if services use the name, unless forced."""
     image, name = find_image(snapshot, reference), swarm_name(reference)
     users = sorted(
         each.spec.name

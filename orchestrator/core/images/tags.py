@@ -1,6 +1,7 @@
 """Decides what to do when a tag of a stack's image points to a new digest in its registry. Pure.
 
-A *source* is the setting that makes a stack follow its images. The leader polls their tags, and releases new digests.
+A *source* is the setting that makes a stack follow its images. The leader polls their tags, and deploys each new digest as a
+new *release* (version) of the stack.
 
 A digest gets at most one release. If that fails, or the services no longer run the digest afterwards, it is never
 released again. A digest's age counts from when the leader first saw it, because publishers choose the dates in images.

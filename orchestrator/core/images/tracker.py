@@ -77,7 +77,7 @@ class Tracker:
         self._images: dict[ImageKey, _ImageDistribution] = {}
         self._uploads: dict[str, dict[tuple[str, ImageKey], float]] = {}  # holder → (receiver, image) → until when
 
-    def knows(self, key: ImageKey) -> bool:
+    def is_tracking(self, key: ImageKey) -> bool:
         return key in self._images
 
     def add_holders(self, key: ImageKey, node_ids: Iterable[str], now: float) -> None:
@@ -96,7 +96,7 @@ class Tracker:
     ) -> SourceAdvice:
         """Records the node's state, and returns where it should get the image next.
 
-        `own` is set for the swarm's own images, which are in no registry."""
+        `own` is set for images that only the swarm's nodes store, and no registry."""
         image, until = self._distribution_of(key, now), now + SILENT_PERIODS * period
         self._record_node_state(key, node_id, request, now, until)
         if request.outcome or request.peer_id:

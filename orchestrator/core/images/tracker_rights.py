@@ -1,5 +1,7 @@
 """Decides which images a node may fetch from other nodes, and which nodes probably have an image. Pure.
 
+The swarm's *own* images are stored on its nodes instead of in a registry.
+
 While a manager relays a user's pull or build to a node, that node may fetch all of the swarm's own images. Only the
 node parses the Dockerfile, so the manager does not know which ones it needs. An administrator who builds on a worker
 already trusts it with the sources and the build's secrets.

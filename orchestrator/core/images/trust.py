@@ -78,7 +78,7 @@ def _stored_verification(snapshot: Snapshot, use: ImageUse, rule: TrustRuleSpec)
 
 
 def check_trust(snapshot: Snapshot, changes: Iterable[Change]) -> None:
-    """Raises PermissionDenied if the changes would start an image against an enforced rule."""
+    """Raises PermissionDenied if the changes would start an image that is not signed as an enforced trust rule demands."""
     for use, rule, known in find_trust_violations(snapshot, images_added_by(snapshot, changes)):
         enforce(rule, use.image, known)
 

@@ -1,4 +1,4 @@
-"""Checks what team members write. `check_changes` gets each of their transactions, and each step of their releases.
+"""Checks what team members write. `check_changes` gets each of their transactions, and each step of their stack deployments.
 
 The checks read the spec that would be stored, so it does not matter which command or rollback made it. They read the
 whole spec, not only the difference. Otherwise a member could change the command of a service, and so use a bind mount that an
@@ -74,14 +74,15 @@ def check_changes(before: Snapshot, changes: Collection[Change], teams: Collecti
             raise PermissionDenied(f"only administrators may change a {kind.name}")
         elif new or old:
             owning_team(after, teams, kind.name, OWNED_BY_NAME[kind](new or old))
-            for spec in _new_specs(after, kind, old, new):
+            for spec in _specs_to_check(after, kind, old, new):
                 check_spec(after, teams, kind, spec)
 
 
 def _changes_only_closed_routes(old: Any, new: Any) -> bool:
-    """Whether the change touches only closed routes, which keep a formerly guarded path from becoming public.
+    """Whether the change only adds or removes closed routes, which members may do even in the objects of other owners.
 
-    A change of the team's routes may add or remove such a route in a service or a clone of another owner."""
+    A *closed route* blocks a URL path whose route with access rules was removed, so that the path does not become public.
+    A change of the team's routes may add or remove one in another owner's service, or in a clone of a stack."""
 
     def without_closed_routes(obj: Any) -> Any:
         made = copy_of(obj)
@@ -102,11 +103,11 @@ def _changes_only_closed_routes(old: Any, new: Any) -> bool:
     )
 
 
-def _new_specs(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Iterable[Any]:
+def _specs_to_check(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Iterable[Any]:
     """The specs that a change introduces, and that the team's rules must allow.
 
     Stopping or removing a service introduces no spec, so members may do that even if they could not create it. A
-    revision is checked when a service begins to use it."""
+    revision (an earlier or later version of a service's spec) is checked when a service begins to use it."""
     if new is None or kind not in _KINDS_WITH_CHECKED_SPECS:
         return ()
     if kind is not kinds.SERVICE:
@@ -157,8 +158,8 @@ def check_may_enter_task(snapshot: Snapshot, teams: Collection[str], task: types
 def check_release_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: ReleasePolicy) -> None:
     """Raises PermissionDenied if a release check would run in a service that the team may not enter.
 
-    A check needs the rights of `exec`. The stack stores it, so it may run later, when an administrator tries a release on
-    a clone of the stack."""
+    A *release check* is a command that tests a new version of a stack in a clone, so it needs the rights of `exec`. The
+    stack stores it, so it may also run later, when an administrator deploys."""
     for check in policy.checks:
         if service := snapshot.services.by_name(f"{stack}_{check.service}"):
             subject = f'x-release.checks: the running service "{service.spec.name}"'

@@ -36,5 +36,5 @@ def check_author_may_run_job(snapshot: Snapshot, rehearsal: Release, check: Rele
         whose = f"team {author.team}" if author.team else "a push"
         raise PermissionDenied(
             f"the check of {check.service} has only the rights of {whose}, {why}: {error}; "
-            "or deploy files with an `x-release` of your own"
+            "or replace the stored check, by deploying files with an `x-release` of your own"
         ) from error

@@ -42,11 +42,11 @@ def check_and_limit_request(snapshot: Snapshot, teams: Collection[str], node: No
     if isinstance(request, BuildInput):
         _check_build_node_constraints(snapshot, teams, node, request.options)
     if "rights" in message.DESCRIPTOR.fields_by_name:
-        request.rights.CopyFrom(_rights_of_teams(snapshot, teams))
+        request.rights.CopyFrom(_image_rights_of_teams(snapshot, teams))
     return bytes(request.SerializeToString())
 
 
-def _rights_of_teams(snapshot: Snapshot, teams: Collection[str]) -> ImageRights:
+def _image_rights_of_teams(snapshot: Snapshot, teams: Collection[str]) -> ImageRights:
     """The image rights of these teams, with which a node decides about its stored images and layers.
 
     Raises PermissionDenied."""
@@ -55,13 +55,13 @@ def _rights_of_teams(snapshot: Snapshot, teams: Collection[str]) -> ImageRights:
 
 def image_rights_of_caller(snapshot: Snapshot, caller: Peer) -> ImageRights | None:
     """Which images the caller's teams may use. None unless the caller is a team member."""
-    return _rights_of_teams(snapshot, caller.deploys) if is_team_member(caller) else None
+    return _image_rights_of_teams(snapshot, caller.deploys) if is_team_member(caller) else None
 
 
 def _check_build_node_constraints(
     snapshot: Snapshot, teams: Collection[str], node: Node, options: BuildOptions
 ) -> None:
-    team = _building_teams(snapshot, team_specs(snapshot, teams), options)[0]
+    team = _teams_that_must_allow_build(snapshot, team_specs(snapshot, teams), options)[0]
     for text in team.constraints:
         if not parse_constraint(text).allows(node):
             raise FailedPrecondition(
@@ -71,7 +71,7 @@ def _check_build_node_constraints(
 
 
 def allowed_build_nodes(snapshot: Snapshot, caller: Peer) -> list[Node]:
-    """The nodes that meet the constraints of the caller's teams, or all if there is no such node."""
+    """The nodes that meet the placement constraints of the caller's teams, or all nodes if none does."""
     teams = snapshot.teams.specs_of_teams(caller.deploys) if is_team_member(caller) else []
     constraints = [parse_constraint(text) for team in teams for text in team.constraints]
     allowed = [node for node in snapshot.nodes if all(each.allows(node) for each in constraints)]
@@ -81,7 +81,8 @@ def allowed_build_nodes(snapshot: Snapshot, caller: Peer) -> list[Node]:
 def check_may_use_image(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
     """Raises PermissionDenied unless the teams may use the image with this name or id.
 
-    An image that was just built or uploaded has only an id. The node that stores it knows who sent it."""
+    An image that was just built or uploaded has only an id. The node that stores it checks that one, because it knows
+    who sent it."""
     if is_bare_id(digits := reference.removeprefix("sha256:")):
         check_digest(image_rights(snapshot, teams, [f"sha256:{digits}"]), f"sha256:{digits}")
     else:
@@ -102,10 +103,12 @@ def _refuse_digest(reference: str) -> None:
         )
 
 
-def _building_teams(snapshot: Snapshot, teams: Sequence[TeamSpec], options: BuildOptions) -> Sequence[TeamSpec]:
+def _teams_that_must_allow_build(
+    snapshot: Snapshot, teams: Sequence[TeamSpec], options: BuildOptions
+) -> Sequence[TeamSpec]:
     """The teams that must allow a build: the owner of its tags, or else all teams of the caller.
 
-    The parts of an image for several platforms have no tags."""
+    A build has no tags if it makes one platform of a multi-platform image."""
     for tag in options.tags:
         teams = [image_owner(snapshot, teams, tag)]
     return teams
@@ -128,10 +131,10 @@ def build_memory_limit(snapshot: Snapshot, team: TeamSpec, wanted: int, option: 
 def _check_and_limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildInput) -> None:
     """Checks a member's build, and writes the team's limits into the request.
 
-    If the build has no tag, the limits of the caller's first team apply. That gives nothing away, because a tag could
-    select any of the caller's teams."""
+    If the build has no tag, the limits of the caller's first team apply. The caller gains nothing by that, because a tag
+    could select any of the caller's teams."""
     options, sender = request.options, joined_team_ids(snapshot, teams)
-    teams = _building_teams(snapshot, teams, options)
+    teams = _teams_that_must_allow_build(snapshot, teams, options)
     if options.network not in ("", *PREDEFINED_NETWORKS):
         raise PermissionDenied(f"only administrators may build with --network {options.network[:80]}")
     for team in teams:

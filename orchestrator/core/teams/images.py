@@ -3,6 +3,8 @@
 A team may use its own images, and images without an owner. An image that a deployment has built belongs to the owner of
 its stack. A name or digest that a team may use is *open*, and any other is *closed*. Registries for which the swarm has
 a login are closed, because nodes would pull with that login, or have the image already.
+
+The swarm's *own* images are stored on its nodes instead of in a registry.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -58,7 +60,7 @@ def image_name_obstacles(snapshot: Snapshot, team: TeamSpec, reference: str) -> 
 
 
 def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collection[str] | None = None) -> ImageRights:
-    """The image names and digests that `teams` may use together. With `digests`, only those digests are decided."""
+    """The image names and digests that `teams` may use together. If `digests` is given, the result covers no other digests."""
     registry, names = default_registry(snapshot), default_image_access(snapshot)
     opened = {
         name for team in teams for name in (*allowed_image_prefixes(team.allowed), *_own_name_prefixes(team, registry))
@@ -116,10 +118,11 @@ def built_image_prefixes(snapshot: Snapshot) -> set[str]:
 def _built_repositories_of_others(
     snapshot: Snapshot, teams: Sequence[TeamSpec], built: set[str], otherwise: ImageRights
 ) -> tuple[Collection[str], Collection[str]]:
-    """The `built` repositories that the teams may not use, because they have neither built nor run those builds.
+    """Returns two sets of the image repositories in `built`, which are those that deployments have built.
 
-    The second result is a part of the first: the repositories from which the teams already run a registry's image. The
-    teams may still use those names, but not the digests that were built."""
+    The first has those whose builds the teams may not use, because they have neither made nor run them. The second has
+    those among them from which the teams already run a registry's image. The teams may still use these names, but not
+    the digests that were built."""
     run = {(repository_prefix(snapshot, name), in_swarm) for name, in_swarm in _images_used_by(snapshot, teams)}
     own = {normal_prefix(name) for stack in _stacks_of(snapshot, teams) for name in stack.built}
     closed = built - own - {name for name, in_swarm in run if in_swarm}
@@ -141,7 +144,7 @@ def _images_used_by(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> set[tuple[
 
 
 def add_closed_digests(snapshot: Snapshot, rights: ImageRights, digests: Collection[str] | None) -> ImageRights:
-    """Adds to `rights.closed_digests` the swarm's own images that have no name which `rights` allow.
+    """Adds each of the swarm's own images to `rights.closed_digests`, unless `rights` allow one of its names.
 
     Only `digests` are checked, or all images if that is None. Returns `rights`."""
     if digests is None or digests:

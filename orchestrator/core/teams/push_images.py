@@ -1,7 +1,7 @@
 """Decides which images a Git push may run, build from, and name, if no team owns its stack. Pure.
 
 A *source* is the Git repository that a stack follows. The stack owns the images that its deployments have built, and
-those that are named after it. The push may run these, and any image that a team without images could run.
+those that are named after it. The push may run these, and any image that is open to every team.
 
 A build runs before the request to deploy, so it cannot wait for an administrator's approval. The checks of builds
 therefore raise errors.
@@ -35,9 +35,11 @@ from orchestrator.core.teams.images import (
 
 
 def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
-    """Which images a push to this source may run. Of all digests, the result covers only `digests`."""
+    """Which images a push to this source may run. The result covers all names, but only the digests in `digests`."""
     closed = default_image_access(snapshot) | dict.fromkeys(built_image_prefixes(snapshot), False)
-    return _image_rights_of_push(snapshot, source, closed, _running_repositories(snapshot, source.name), digests)
+    return _image_rights_of_push(
+        snapshot, source, closed, _image_repositories_run_by_stack(snapshot, source.name), digests
+    )
 
 
 def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
@@ -52,14 +54,14 @@ def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
     return _image_rights_of_push(
         snapshot,
         source,
-        _names_of_other_owners(snapshot, source.name),
-        used | _running_repositories(snapshot, source.name),
+        _image_prefixes_of_other_owners(snapshot, source.name),
+        used | _image_repositories_run_by_stack(snapshot, source.name),
         None,
     )
 
 
 def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterable[str]) -> None:
-    """Raises PermissionDenied if a build would replace an image that others own or run, and InvalidArgument."""
+    """Raises PermissionDenied if a build would replace an image that others own or run, InvalidArgument for a bad name."""
     others = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) != source.name)
     shared = {repository_prefix(snapshot, each.image) for each in _containers_with_images(snapshot, others)}
     running = _containers_with_images(snapshot, services_of(snapshot, source.name))
@@ -70,7 +72,7 @@ def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterab
         is_base = image is not None and not (image.index or any(each.last_build.inputs for each in image.names))
         stack = stack_by_prefix(stack_names(snapshot), split_reference(short).path, SEPARATORS)
         is_taken = stack != source.name and bool(stack or is_base or name in shared)
-        closed = _names_of_other_owners(snapshot, source.name) | ({name: False} if is_taken else {})
+        closed = _image_prefixes_of_other_owners(snapshot, source.name) | ({name: False} if is_taken else {})
         # Stacks may build the same image. But running `postgres` or a shared base is no right to replace it.
         rebuilt = (each.image for each in running if not is_base and (each.image_in_swarm or not is_published))
         rights = _image_rights_of_push(
@@ -92,7 +94,7 @@ def _image_rights_of_push(
 ) -> ImageRights:
     allowed = tuple(allowed_image_prefixes(source.allowed))
     names = {name: is_open or name.startswith(allowed) for name, is_open in closed.items()}
-    own = [name for name, stack in _stack_by_repository(snapshot).items() if stack == source.name]
+    own = [name for name, stack in _stack_by_image_repository(snapshot).items() if stack == source.name]
     own += map(normal_prefix, stack_named(snapshot, source.name).built)
     names |= dict.fromkeys((*own, *used, *allowed), True)
     rights = ImageRights(
@@ -101,23 +103,23 @@ def _image_rights_of_push(
     return add_closed_digests(snapshot, rights, digests)
 
 
-def _names_of_other_owners(snapshot: Snapshot, stack: str) -> dict[str, bool]:
-    named = (name for name, owner in _stack_by_repository(snapshot).items() if owner != stack)
+def _image_prefixes_of_other_owners(snapshot: Snapshot, stack: str) -> dict[str, bool]:
+    named = (name for name, owner in _stack_by_image_repository(snapshot).items() if owner != stack)
     built = (
         normal_prefix(name) for each in snapshot.table(kinds.STACK) if each.spec.name != stack for name in each.built
     )
     return dict.fromkeys((*image_prefixes_of_teams(snapshot), *named, *built), False)
 
 
-def _stack_by_repository(snapshot: Snapshot) -> dict[str, str]:
-    """Maps each of the swarm's repositories that begins with a stack's name to that stack, unless a team owns it."""
+def _stack_by_image_repository(snapshot: Snapshot) -> dict[str, str]:
+    """Maps each image repository that the swarm stores to the stack with whose name it begins, unless a team owns it."""
     stacks = stack_names(snapshot)
     names = {each.path for each in catalog.published_names(snapshot)}
     owners = {name: stack_by_prefix(stacks, name, SEPARATORS) for name in names if not snapshot.teams.owner_of(name)}
     return {repository_prefix(snapshot, name): stack for name, stack in owners.items() if stack}
 
 
-def _running_repositories(snapshot: Snapshot, stack: str) -> set[str]:
+def _image_repositories_run_by_stack(snapshot: Snapshot, stack: str) -> set[str]:
     return {
         repository_prefix(snapshot, each.image)
         for each in _containers_with_images(snapshot, services_of(snapshot, stack))

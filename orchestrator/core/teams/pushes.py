@@ -1,6 +1,6 @@
 """Finds what a Git push may use only after an administrator's approval, if no team owns its stack. Pure.
 
-Without approval, the push may use free domains, its stack's own objects, and what its stack uses now. The stack owns an
+Without approval, the push may use unused domains, its stack's own objects, and what its stack uses now. The stack owns an
 object that has the stack's label. It also owns an object without a label if the name begins with `STACK_`, and nothing
 outside the stack uses it.
 """
@@ -130,7 +130,7 @@ class _StackRights:
     def _routed_paths_of_domain(self, domain: str) -> dict[str, bool]:
         """Maps each routed path of the domain to whether this stack serves it.
 
-        The stack's clones are left out, because they give up their domains to the stack."""
+        Clones (test copies) of the stack are left out, because they give up their domains to the stack."""
         services = (each for each in self._snapshot.services.with_domain(domain) if not each.removing)
         specs = (each.spec for each in services if each.spec.labels.get(CLONE_LABEL) != self._stack)
         return {

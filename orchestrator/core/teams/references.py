@@ -188,4 +188,6 @@ class ReferenceChecker:
 
 def _hidden_password_obstacles(spec: types.VolumeSpec) -> Iterator[Obstacle]:
     if any(HIDDEN_PASSWORD in value for value in spec.options.values()):
-        yield Obstacle("the password in the options of its volume is hidden from you", "give it again")
+        yield Obstacle(
+            "the options of its volume have a masked password instead of the real one", "give the password again"
+        )

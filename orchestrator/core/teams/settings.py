@@ -103,8 +103,8 @@ def _restricted_capabilities(container: types.ContainerSpec) -> Iterable[str]:
 def _host_paths(mount: types.Mount) -> Iterable[str]:
     """The host path that an administrator must allow for a bind mount, with `:ro` or `:rshared` if that applies.
 
-    A read-only mount with propagation from the host needs write access, because the host's later mounts arrive
-    writable."""
+    A read-only mount with propagation from the host needs the allowance to write, because what the host mounts there
+    later is writable in the container."""
     if mount.type in (types.MOUNT_TYPE_VOLUME, types.MOUNT_TYPE_TMPFS):
         return []
     if mount.propagation in ("", *PRIVATE):

@@ -46,11 +46,13 @@ def owning_team_id(snapshot: Snapshot, stack: str) -> str:
 def team_of_source(snapshot: Snapshot, source: Source) -> TeamSpec | None:
     """The team with whose rights the source deploys, or None for an administrator's source.
 
-    Raises FailedPrecondition if the stack has another owner now. Removing a team must not give its members more rights."""
+    Raises FailedPrecondition if the stack has another owner now. Otherwise, removing a team would give the pushes of its
+    members an administrator's rights."""
     name = source.spec.name
     if owning_team_id(snapshot, name) != source.team_id:
         raise FailedPrecondition(
-            f"the stack's team has changed; run `swarmctl source rm {name}`, and then follow its repository again"
+            f"the stack's team has changed, so it is no longer deployed from Git; run `swarmctl source rm {name}`, "
+            "and then follow its repository again"
         )
     team = snapshot.teams.get(source.team_id)
     return team.spec if team else None
@@ -62,9 +64,13 @@ def source_deployed_by(snapshot: Snapshot, peer: Peer) -> Source:
         newest = next(iter(source.status.deployments), SourceDeployment())
         if newest.id == peer.session and newest.state == SourceDeployment.BUILDING and not source.spec.paused:
             if newest.inputs in source.status.rolled_back:  # an earlier deployment of them has failed meanwhile
-                raise FailedPrecondition("the same files were rolled back before")
+                raise FailedPrecondition(
+                    "the same files were rolled back before, so they are not deployed again; push a fix"
+                )
             return source
-    raise Unauthenticated(f"the deployment of {peer.name!r} has ended")
+    raise Unauthenticated(
+        f"the Git deployment {peer.name!r} has ended or was paused, so its certificate is no longer accepted"
+    )
 
 
 def with_source_rights(snapshot: Snapshot, peer: Peer) -> Peer:
@@ -133,7 +139,9 @@ def check_pushed_settings(source: Source, messages: Iterable[Message]) -> None:
     obstacles = [each for message in messages for each in forbidden_settings(as_team, message)]
     for each in obstacles:
         if not each.flags:
-            raise PermissionDenied(f"the files have a setting that Git cannot deploy: {each.problem}")
+            raise PermissionDenied(f"the stack's files have a setting that a Git push may not deploy: {each.problem}")
     if flags := " ".join(dict.fromkeys(each.flags.replace("--allow-add", "--allow", 1) for each in obstacles)):
         command = f"swarmctl source update {source.spec.name} {flags}"
-        raise PermissionDenied(f"the files use settings that reach the hosts; to permit them: {command}")
+        raise PermissionDenied(
+            f"the stack's files use settings that give access to the hosts; to permit them: {command}"
+        )

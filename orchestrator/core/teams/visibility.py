@@ -81,7 +81,7 @@ def visible_routed_services(snapshot: Snapshot, caller: Peer) -> Sequence[Servic
 
 
 def visible_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) -> Sequence[str] | None:
-    """The ids of those requested services that the caller sees, or None if there are none. No `ids` mean all services."""
+    """The ids of those requested services that the caller sees, or None if there are none. Empty `ids` request all."""
     if not is_team_member(caller):
         return ids
     services = visible_snapshot(snapshot, caller).services

@@ -130,12 +130,12 @@ class Observer:
                 self._failing = await run_scan(self._store.snapshot(), decide)
             await sleep_about(TRAFFIC_INTERVAL)
 
-    async def watch_start(self, knows_nodes: Callable[[], bool]) -> None:
+    async def watch_start(self, are_node_states_current: Callable[[], bool]) -> None:
         """Sets `Observed.has_just_started` until the nodes have reported what happened while no manager ran.
 
         If the leader only changes among running managers, no report is missed. So this runs only once in a process."""
         self._has_just_started = True
-        while not knows_nodes():  # no event announces it
+        while not are_node_states_current():  # no event announces it
             await sleep_about(START_INTERVAL)
         if any(self._store.snapshot().tasks.service_ids()):
             await asyncio.sleep(FIRST_REPORTS)

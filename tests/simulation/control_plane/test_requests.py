@@ -115,7 +115,7 @@ def test_a_policy_has_only_the_rights_of_its_deployer(world: RequestWorld) -> No
     git = Repository(world)
     git.push(files("C"))
     world.run(5)
-    assert "settings that reach the hosts" in git.newest.error
+    assert "settings that give access to the hosts" in git.newest.error
     world._api([Create(Team(id="t", spec=TeamSpec(name="shop", denied=["10.0.0.0/8"])))])
     with pytest.raises(PermissionDenied, match="may not connect"):
         world.submit(files("C"), policy=ReleasePolicy(egress=["10.9.9.9:443"]))

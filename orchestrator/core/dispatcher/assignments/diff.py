@@ -1,6 +1,7 @@
 """The changes that one batch of store events makes to the assignments of all nodes. Pure.
 
-Each session picks the parts for its node. `Fragments` are serialized changes, by the key of the object.
+A node's *assignments* are the objects that its agent must hold. Each agent's session picks the parts for its node.
+`Fragments` are serialized changes, by the key of the object. An *index* numbers the entries of the Raft log.
 """
 
 from dataclasses import dataclass, field
@@ -73,5 +74,5 @@ class AssignmentDiff:
         return parts
 
     def may_be_delayed(self, changes: Fragments) -> bool:
-        """Whether `changes` may be delayed: they only add serving endpoints of services that still have starting tasks."""
+        """Whether `changes` may be delayed: they only add backends to services whose other tasks are still starting."""
         return changes.keys() <= self.begin_serving.keys()

@@ -5,7 +5,7 @@ A task *serves* while it may get new connections.
 An endpoint exists as long as its task has addresses and a node and has not ended. So other nodes can set it up before
 the task starts, and keep it while the task drains. Routes and published ports lead to it only while `serving` is set. A
 stopping task does not serve, unless it is the last one of its service and a successor is prepared (`EndpointPhase.leaving`).
-Likewise, a task on an unfit or silent node serves only while no other one does.
+Likewise, a task serves only while no other one does if its node has a broken disk or tunnels, or sends no heartbeats.
 
 While no task of a service serves, its names and virtual IP lead to the endpoints that are `starting`. Some programs must reach
 themselves or each other to become healthy. So these endpoints also come before those on a silent node, which may be dead.
@@ -30,7 +30,7 @@ from orchestrator.core.store import states
 
 
 def is_assigned(task: types.Task) -> bool:
-    """Whether the task's agent should know about it.
+    """Whether the scheduler has assigned the task to a node, so that the node's agent should know about it.
 
     A task of a global service names its node before the scheduler has assigned it and before it has addresses.
     """
@@ -165,7 +165,7 @@ def service_endpoints_of(
 def endpoints_of_standalone_containers(
     node: types.Node,
 ) -> Iterator[tuple[dispatcher.Endpoint, dispatcher.ServiceEndpoint]]:
-    """The standalone containers on networks of the swarm. For other nodes, each is a service with one task."""
+    """Yields the node's standalone containers on networks of the swarm. Other nodes see each as a service with one task."""
     for allocation in node.attachments:
         attachment, container_id = allocation.attachment, allocation.request.container_id
         if attachment.address:
@@ -189,7 +189,7 @@ def endpoints_of_standalone_containers(
 
 
 def tunnel_peer_of(node: types.Node) -> dispatcher.NodePeer | None:
-    """The tunnel peer for `node`. None if the node's address is not known."""
+    """What other nodes must know to open a tunnel to `node`. None if the node's address is not known."""
     if not node.description.address:
         return None
     return dispatcher.NodePeer(

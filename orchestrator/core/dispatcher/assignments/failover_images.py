@@ -1,7 +1,8 @@
 """Tracks which nodes must fetch the images of a service before a failover, and sends them `FailoverImages`. Pure.
 
 These nodes have a copy of one of the service's volumes. `core.volumes.failover_images` has the whole rule. This module
-applies it again to the services that a batch of store events may affect.
+applies it again to the services that a batch of store events may affect. A *pod* is a group of services whose tasks must
+run on the same node.
 """
 
 from collections.abc import Iterator, Mapping

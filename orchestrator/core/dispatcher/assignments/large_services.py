@@ -1,6 +1,6 @@
 """Decides which services are so large that each node gets only a few of their endpoints, a *sample*.
 
-The managers need not agree on this.
+A *group* is the endpoints of one service on one network. Each manager decides by itself, and they need not agree.
 """
 
 import logging

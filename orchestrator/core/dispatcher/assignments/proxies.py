@@ -2,6 +2,9 @@
 
 All proxy nodes hold the same objects, so each is serialized once. Secrets are counted in `ObjectsNeededByNodes`, because a
 task of the node may use them as well. A drained node stays a proxy node, because DNS still names it. Pure.
+
+A *proxy node* runs the reverse proxy for HTTP and HTTPS. A *route* leads from a domain and path to a service. A *clone* is a
+copy of a stack, its *original*.
 """
 
 from collections.abc import Collection, Iterable, Mapping

@@ -240,7 +240,9 @@ class EndpointSamples:
             if change is not None and change.was_empty:
                 joined, left = list(nodes_on(group.network_id)), []
             elif change is not None and not change.was_large:
-                self._keep_whole_group(group_readers, {*nodes_on(group.network_id), *left}.difference(joined), sent)
+                self._let_sessions_keep_all_endpoints(
+                    group_readers, {*nodes_on(group.network_id), *left}.difference(joined), sent
+                )
             for reader in self._readers_on_nodes(left):
                 sent[reader].update(group_readers.remove_session(reader, change))
             if not group.large:  # nodes that joined get the group with the network
@@ -254,7 +256,9 @@ class EndpointSamples:
                 sent[reader].update(group_readers.add_session(reader))
         return {reader: fragments for reader, fragments in sent.items() if fragments}
 
-    def _keep_whole_group(self, group_readers: _GroupReaders, node_ids: Iterable[str], sent: FragmentsByReader) -> None:
+    def _let_sessions_keep_all_endpoints(
+        self, group_readers: _GroupReaders, node_ids: Iterable[str], sent: FragmentsByReader
+    ) -> None:
         """Lets the sessions of these nodes keep all endpoints of a service that has just become large.
 
         The nodes may be using the service, so their agents must first check whether a sample is enough.

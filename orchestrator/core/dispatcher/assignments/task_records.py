@@ -108,7 +108,7 @@ class TaskRecords:
                 if task.id in self._records:
                     with self._faults.guard(STEP, kinds.TASK, task.id):
                         self._update_record(snapshot, task.id, task, diff)
-                    self._put_endpoints(snapshot, task)  # a hostname may contain the node's
+                    self._update_endpoints_of_task(snapshot, task)  # a hostname may contain the node's
         for task_id in task_ids:
             with self._faults.guard(STEP, kinds.TASK, task_id):
                 self._update_record(snapshot, task_id, tasks.get(task_id), diff)
@@ -119,7 +119,7 @@ class TaskRecords:
             diff.begin_serving = {key: id_ for key, id_ in diff.begin_serving.items() if self._tallies[id_].starting}
 
     def _update_leaving_endpoints(self, snapshot: Snapshot) -> None:
-        """Decides whether the tasks that are stopping, or on an unfit or silent node, keep getting connections.
+        """Decides whether the tasks keep getting connections that are stopping, or whose node is faulty or sends no heartbeats.
 
         They keep getting them if no other task of their service can take connections, and another one is on its way.
         """
@@ -128,7 +128,7 @@ class TaskRecords:
             if (serve_on, tally.starting > 0) != (tally.serve_on, tally.is_starting):
                 tally.serve_on, tally.is_starting = serve_on, tally.starting > 0
                 for task_id in sorted(tally.leaving):
-                    self._put_endpoints(snapshot, snapshot.tasks[task_id])
+                    self._update_endpoints_of_task(snapshot, snapshot.tasks[task_id])
             if not tally.tasks:
                 del self._tallies[service_id]
         self._counted, self._uses = {}, {}
@@ -161,7 +161,7 @@ class TaskRecords:
             return
         self._replace_record(task_id, old, new)
         if new.uses.networks:
-            self._put_endpoints(snapshot, task)
+            self._update_endpoints_of_task(snapshot, task)
             if diff is not None and old is not None and phase.serving:
                 for network_id in old.uses.networks:
                     diff.begin_serving[wire.endpoint_key(network_id, task_id)] = new.uses.service_id
@@ -206,7 +206,7 @@ class TaskRecords:
             if not self._stopping[node_id]:
                 del self._stopping[node_id]
 
-    def _put_endpoints(self, snapshot: Snapshot, task: types.Task) -> None:
+    def _update_endpoints_of_task(self, snapshot: Snapshot, task: types.Task) -> None:
         record = self._records.get(task.id)
         if record is None or not record.uses.networks:
             return
@@ -224,7 +224,7 @@ class TaskRecords:
                 self._endpoints.put_endpoint(endpoint, record.node_id, named=named)
 
     def _objects_used_by(self, snapshot: Snapshot, task: types.Task, phase: EndpointPhase) -> _UsedObjects:
-        """The objects that the task needs on its node. After the task has ended, only its revision stays on the node."""
+        """The objects that the task needs on its node. An ended task needs only its revision (its version of the spec)."""
         service_id, revision_id, attachments = task.service_id, task.revision_id, task.attachments
         networks = tuple([one.network_id for one in attachments[:]]) if attachments and phase.placed else ()
         key = service_id, revision_id, networks, phase.placed
@@ -246,7 +246,7 @@ def _is_live(node: types.Node | None) -> bool:
 
 
 def _is_suspect(node: types.Node | None) -> bool:
-    """Whether the node is down only because it is unfit or sends no heartbeats, so that its tasks may still run."""
+    """Whether the node is down only for a broken disk, broken tunnels or missing heartbeats. Its tasks may still run."""
     return node is not None and (is_out_of_service(node) or is_silent(node))
 
 

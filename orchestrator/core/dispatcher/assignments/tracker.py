@@ -5,12 +5,12 @@ A node's *assignments* are:
 * the node's tasks that are not removed yet, and the objects that they need (`task_records`), for example revisions and
   networks;
 * the networks of the node's standalone containers;
-* the volumes whose primary node it is, or of which it has a copy (`volumes`);
-* the swarm's own images that the node keeps;
+* the volumes of which it has the files in use, or a copy (`volumes`);
+* the images that the node stores for the swarm, because they are in no registry;
 * the names of the images that it needs after a failover to one of these copies (`failover_images`);
 * on proxy nodes, the routes with their certificates and secrets (`proxies`);
 * the ingress network;
-* all endpoints and services on these networks, but only `samples` of large services;
+* all endpoints and services on these networks, but only a few endpoints of each very large service (`samples`);
 * every other node, as a peer;
 * the settings of the WireGuard mesh, if the swarm has one.
 
@@ -142,7 +142,7 @@ class AssignmentTracker:
         for kind, ids in touched.items():
             if kind.named_by is not None or kind in (kinds.SERVICE_LOGINS, kinds.IMAGE):
                 for id_ in ids:
-                    self._send_object((kind, id_), diff)
+                    self._send_changed_object((kind, id_), diff)
         self._update_changed_objects(touched, diff)
         if kinds.CLUSTER in touched:
             self._update_mesh(diff)
@@ -160,8 +160,8 @@ class AssignmentTracker:
     ) -> list[bytes]:
         """All assignments of the node, serialized. `held` has the digests of what its agent holds already.
 
-        The endpoints of large services are included only if a session is given as `reader`. Later diffs then have that
-        session's changes, until `samples` forgets it.
+        The endpoints of large services are included only if a session is given as `reader`. This also registers the session,
+        so that later diffs have its changes until `samples.forget_session` is called.
         """
         network_ids, held = sorted(self.networks_of(node_id)), held or {}
         fragments = self.samples.register_session(reader, network_ids, held) if reader is not None else []
@@ -240,7 +240,7 @@ class AssignmentTracker:
             diff.all_must_acknowledge = True  # so it does not wait behind a large deployment
 
     def _update_standalone_containers(self, node_id: str) -> None:
-        """Updates the standalone containers of this node. The node needs their networks."""
+        """Updates the endpoints of this node's standalone containers, and assigns their networks to the node."""
         node = self.snapshot.nodes.get(node_id)
         found = (
             {(one.network_id, one.task_id): (one, name) for one, name in endpoints_of_standalone_containers(node)}
@@ -294,7 +294,7 @@ class AssignmentTracker:
 
     # --------------------------------------------------------------------------------------------- filling the diff
 
-    def _send_object(self, key: Key, diff: AssignmentDiff) -> None:
+    def _send_changed_object(self, key: Key, diff: AssignmentDiff) -> None:
         """Sends a changed or removed object to the nodes that hold it."""
         holders = self._needs.nodes_needing(key)
         if holders:

@@ -1,7 +1,8 @@
 """Finds the nodes that must know a volume without running a task that uses it.
 
 These are its *primary node*, whose files are in use, the node that it moves to, the nodes with copies, and every node that
-reports files of it. The last ones learn that their files are outdated, or that the volume allows a single writer.
+reports files of it. The nodes that only report files must learn that these are outdated, or that only one container at a time
+may write to the volume.
 """
 
 from collections.abc import Iterable, Mapping

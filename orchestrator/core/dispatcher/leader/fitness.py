@@ -3,7 +3,7 @@
 A disk is broken if it takes no synced write, and tunnels are broken if they carry no TCP.
 
 The leader marks an unfit node as down (`nodes`), so the scheduler, endpoints and leases need no rules of their own. The
-node's proxy then fails its health path, which floating addresses, DNS records and outer load balancers check. An unfit
+node's proxy then fails the health check that floating addresses, DNS records and outer load balancers use. An unfit
 node is *spared*, and stays in service, if it is a proxy and no proxy is fit, or if too many nodes have faults.
 
 Agents report only their own faults, so a node cannot take another one out of service. A report may be stale, and a
@@ -83,7 +83,7 @@ class UnfitNodeDetector:
             new = (
                 self._confirm_fault(snapshot, node, now, steady)
                 if old is None
-                else self._renew_verdict(node, now, steady)
+                else self._verdict_unless_recovered(node, now, steady)
             )
             if new is not None:
                 new.spared = self._reason_to_keep_in_service(snapshot, node, now)
@@ -126,7 +126,7 @@ class UnfitNodeDetector:
             suspicion.rounds, suspicion.round_began = suspicion.rounds + 1, steady
         return Unfitness(fault=fault, since=timestamp(now)) if suspicion.rounds >= ROUNDS else None
 
-    def _renew_verdict(self, node: Node, now: float, steady: float) -> Unfitness | None:
+    def _verdict_unless_recovered(self, node: Node, now: float, steady: float) -> Unfitness | None:
         """The verdict on a node that is already unfit. None once the node has been free of faults for long enough."""
         old = node.status.unfit
         if node.description.HasField("fault"):
@@ -148,14 +148,16 @@ class UnfitNodeDetector:
             return Unfitness.SPARED_LAST_PROXY
         return (
             Unfitness.SPARED_TOO_MANY
-            if self._must_stay_in_service(snapshot, node, now)
+            if self._is_fault_too_widespread(snapshot, node, now)
             else Unfitness.SPARED_UNSPECIFIED
         )
 
-    def _must_stay_in_service(self, snapshot: Snapshot, node: Node, now: float) -> bool:
-        """Whether the node must stay in service despite its fault.
+    def _is_fault_too_widespread(self, snapshot: Snapshot, node: Node, now: float) -> bool:
+        """Whether the node must stay in service, because its fault may have a cause that other nodes share.
 
-        If more than a third of the live nodes report a fault, it has a common cause, and no further node is taken out."""
+        That is so if more than a third of the live nodes report a fault. For tunnels, it is also so if fewer than WITNESSES
+        of the neighbours that it cannot reach are free of faults themselves.
+        """
         taken_out = self.nodes_out_of_service()
         if node.id in taken_out:
             return taken_out.index(node.id) >= len(snapshot.nodes) // 3
@@ -184,7 +186,7 @@ def _can_serve_visitors(proxy: Node) -> bool:
 def _unreachable_neighbours(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
     """The neighbours that the node cannot reach, although their tunnels to it should work.
 
-    A tunnel need not work within SETTLED seconds of a node's return, or of a change of the ingress network's
+    A tunnel need not work within TUNNEL_SETTLE_TIME seconds of a node's return, or of a change of the ingress network's
     encryption.
     """
     ingress = snapshot.networks.ingress()

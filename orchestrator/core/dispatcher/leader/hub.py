@@ -3,7 +3,8 @@
 It decides which session of a node is the active one, which nodes are alive, and which reports are written to the store. It also
 computes the *watermark*: the log index up to which all live nodes have applied the changes of endpoints. Pure modules make
 these decisions (`registry`, `liveness`, `fitness`, `statuses`, `nodes`, `watermark`). This module feeds them and carries out
-the results. A *relay* is the stream on which a follower passes on the reports of its sessions.
+the results. A *relay* is the stream on which a follower passes on the reports of its sessions. A *lease* lets a node keep
+running a task that must never run twice. A node is *unfit* if it sends heartbeats, but its disk or its tunnels are broken.
 
 Each term that this manager leads has its own instance. A new leader inherits no knowledge from the previous one: the
 managers announce their sessions to it.
@@ -109,9 +110,9 @@ class LeaderSide:
         self._descriptions_written = WeakValueDictionary[str, asyncio.Event]()  # by node id
         self._watermark_stale = asyncio.Event()
         self._check_needed = Pulse()  # wakes `_check_liveness` before its next heartbeat
-        self._expect_known_nodes(now)
+        self._give_live_nodes_time_to_connect(now)
 
-    def _expect_known_nodes(self, now: float) -> None:
+    def _give_live_nodes_time_to_connect(self, now: float) -> None:
         """Gives the nodes that were alive before this term time to reach the new leader."""
         ready = [node.id for node in self._hub.snapshot.nodes if node.status.state == types.NODE_STATE_READY]
         suspects = {self._previous_leader} - {self._hub.node_id}
@@ -204,7 +205,7 @@ class LeaderSide:
     def agent_refused(self, node_id: str, version: str, feature_level: int) -> None:
         """Records the version of an agent that is too old, unless another host has the node's session.
 
-        The leader treats the node like one that is cut off: its containers may still run, and its leases expire.
+        The leader treats the node like an unreachable one: its containers may still run, and it gets no new leases.
         """
         if self._registry.active_session(node_id) is None:
             self._liveness.record_refused_session(node_id)
@@ -337,7 +338,7 @@ class LeaderSide:
             late = self._liveness.late_nodes(now)
             self._declare_silent_nodes_down(late, now)
             self._acknowledgements.count_tick(alive=self._slow_nodes.answering_nodes)
-            self._check_fitness(now)
+            self._update_unfit_nodes(now)
             if now >= next_beat - TICK / 2:
                 next_beat = now + aligned(LEADER_BEAT)
                 for relay in self._relays.values():
@@ -366,7 +367,7 @@ class LeaderSide:
             del self._expected[node_id]
             self._acknowledgements.remove_node(node_id)
 
-    def _check_fitness(self, now: float) -> None:
+    def _update_unfit_nodes(self, now: float) -> None:
         if not self._is_writing_nodes:  # or the store may still have reports that were withdrawn long ago
             for node_id, unfit in self._fitness.judge_nodes(
                 self._hub.store_snapshot(), self._hub.clock.wall(), now
@@ -419,7 +420,7 @@ class LeaderSide:
             self._statuses_waiting.clear()
             while queue:
                 await asyncio.sleep(max(0.0, next_write_at - now()))
-                batch = queue.take()
+                batch = queue.take_batch()
                 next_write_at = now() + STATUS_BATCH_DELAY
                 committed = False
                 try:
@@ -463,7 +464,7 @@ class LeaderSide:
             await self._intents_waiting.wait()
             self._intents_waiting.clear()
             await asyncio.sleep(max(NODE_BATCH_DELAY, next_write_at - now()))
-            intents = self._intents.take()
+            intents = self._intents.take_all()
             written, self._intents_written = self._intents_written, asyncio.Event()
             changes = intents.changes(self._hub.store_snapshot(), self._hub.clock.wall())
             next_write_at = now() + min(MAX_NODE_BATCH_DELAY, NODE_BATCH_DELAY * len(changes))
@@ -481,5 +482,5 @@ class LeaderSide:
 
 
 def reporter_name_of_relay(relay: RelayedManager) -> str:
-    """The reporter name under which the status queue acknowledges statuses that a follower relayed."""
+    """The name that identifies this follower's connection in the status queue, so that it gets its acknowledgements."""
     return f"relay/{relay.manager_id}/{relay.number}"

@@ -1,4 +1,4 @@
-"""Grants nodes the leases for their volumes and singletons (`swarm.specs.scheduling.leases` has the rules).
+"""Grants nodes the leases for their volumes and tasks (`swarm.specs.scheduling.leases` has the rules).
 
 A *lease* is the permission to keep running a task that must never run twice. Only the leader grants leases. It first makes
 sure that it still leads and knows all that was committed. One check serves all requests that arrived before it began.
@@ -23,9 +23,9 @@ type Reply = Callable[[dispatcher.Leases], None]
 
 
 def leased_volumes(snapshot: Snapshot, node_id: str) -> Sequence[str]:
-    """The ids of the volumes for which the node gets a lease: those with `failover` whose primary node it is.
+    """The ids of the volumes for which the node gets a lease: those with `failover` whose files in use are on this node.
 
-    A volume that is moving away loses its lease, unless `keeps_lease` is set.
+    A volume that is moving away loses its lease, unless its tasks are still stopping (`keeps_lease`).
     """
     return sorted(
         volume.id

@@ -1,7 +1,7 @@
 """Collects what the dispatcher wants to write about nodes: ready, down, unfit, too old, or a cloned state directory.
 
 An *intent* is one of these pending changes. The newest intent for each node wins.
-It becomes an update only if the store holds something else. Pure.
+It is written only if it differs from the stored node. Pure.
 """
 
 from collections.abc import Sequence
@@ -84,7 +84,7 @@ class PendingNodeChanges:
         else:
             self._states[node_id] = intent
 
-    def take(self) -> PendingNodeChanges:
+    def take_all(self) -> PendingNodeChanges:
         """Removes all intents and returns them."""
         taken = PendingNodeChanges()
         taken._states, self._states = self._states, {}
@@ -176,7 +176,7 @@ def _node_ids_by_mesh_key(snapshot: Snapshot) -> dict[bytes, str]:
 
 
 def _drop_keys_of_other_nodes(node: types.Node, owners: dict[bytes, str]) -> None:
-    """Removes the node's mesh keys that another node already uses, and adds its new keys to `owners`.
+    """Removes the node's WireGuard keys that another node already uses, and adds its new keys to `owners`.
 
     WireGuard has one peer for each key, so a second node with that key would cut the first one off."""
     keys = node.description.mesh.peer.keys

@@ -96,7 +96,7 @@ class AcknowledgementTable:
     def count_tick(self, alive: Iterable[str] = ()) -> None:
         """Counts another tick of waiting for each node with pending acknowledgements.
 
-        Call it once in each TICK, unless the table is settled. `alive` are silent nodes that are known to be only slow."""
+        Call it once in each TICK, unless `is_all_acknowledged`. `alive` are silent nodes that are known to be only slow."""
         for node_id in list(self._pending):
             self._clear_pending(node_id)
             self._nodes[node_id].silent += 1

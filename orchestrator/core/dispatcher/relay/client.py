@@ -76,7 +76,7 @@ class RelayClient:
     # ----------------------------------------------------------------------------------------------------- the sessions
 
     def session_started(self, session: AgentSession, *, resumed: bool) -> None:
-        if not resumed:  # `_relay` announces the earlier sessions
+        if not resumed:  # `_run_one_stream` announces the earlier sessions
             self._send(self._session_message(session, resumed=False))
 
     def session_ended(self, session: AgentSession) -> None:
@@ -149,7 +149,7 @@ class RelayClient:
         while True:
             began = self._hub.clock.monotonic()
             try:
-                await self._relay()
+                await self._run_one_stream()
             except Unavailable as error:
                 raise_if_cancelled()
                 log.info("lost the connection that passes the agents' reports to the leader; reconnecting: %s", error)
@@ -157,7 +157,7 @@ class RelayClient:
                 delays = _BACKOFF.delays(self._rng)
             await asyncio.sleep(next(delays))
 
-    async def _relay(self) -> None:
+    async def _run_one_stream(self) -> None:
         """Runs one stream until it breaks. Raises Unavailable."""
         queue: asyncio.Queue[dispatcher.RelayUp] = asyncio.Queue()
         self._queue, self._responded = queue, asyncio.Event()
@@ -251,7 +251,7 @@ class RelayClient:
     def _send_heartbeat(self) -> None:
         """Tells the leader which nodes were heard, and schedules the next heartbeat.
 
-        A heartbeat from a node may move that heartbeat to an earlier time.
+        It is sent earlier if a node's heartbeat arrives meanwhile.
         """
         self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
         self._heard.clear()
@@ -297,7 +297,7 @@ class RelayClient:
             self._statuses_waiting.clear()
             while self._hub.statuses:
                 await asyncio.sleep(STATUS_BATCH_DELAY)
-                batch = self._hub.statuses.take()
+                batch = self._hub.statuses.take_batch()
                 self._batches.append(batch)
                 self._batch_done.clear()
                 relayed = dispatcher.RelayStatuses(sequence=batch.number, nodes=batch.by_node())

@@ -95,10 +95,12 @@ class RelayServicer(DispatcherRelayServicer):
             async with asyncio.timeout(silence_timeout(self._hub)):
                 first = await anext(requests)
         except (TimeoutError, StopAsyncIteration) as error:
-            raise InvalidArgument("the follower did not send its first message (hello) in time") from error
+            raise InvalidArgument(
+                "the follower did not send its first message (hello) in time; connect again"
+            ) from error
         manager_id = current_peer().name
         if first.WhichOneof("message") != "hello":
-            raise InvalidArgument("the first message of a follower must be its hello")
+            raise InvalidArgument("a follower's first message must identify it (hello), but did not; this is a bug")
         if first.hello.manager_id != manager_id:
             raise PermissionDenied(
                 f"manager {manager_id} may not send reports in the name of manager {first.hello.manager_id}"
@@ -141,7 +143,9 @@ class RelayServicer(DispatcherRelayServicer):
                 error,
             )
         except Exception:
-            log.exception("cannot handle a message that manager %s relayed", connection.manager_id)
+            log.exception(
+                "cannot handle a message from manager %s, which will reconnect; this is a bug", connection.manager_id
+            )
             raise
         finally:
             late.cancel()

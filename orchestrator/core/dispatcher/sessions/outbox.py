@@ -1,6 +1,8 @@
 """Collects and merges the messages for one agent.
 
-A *read* is a read-only request to the agent. The size of an outbox is bounded:
+The agent's *assignments* are the objects that it must hold. A *read* is a read-only request to the agent.
+
+The size of an outbox is bounded:
 
 * Only the newest acknowledgement, watermark, leases and settings are kept.
 * A read that is cancelled before it was sent is dropped.
@@ -115,7 +117,7 @@ class Outbox:
             self.allow_sending()
 
     def end_session(self, reason: dispatcher.SessionEndReason.ValueType, message: str) -> None:
-        """Ends the session. The end replaces all queued messages, and the first reason given is kept."""
+        """Ends the session. The agent gets only the first reason that was given, and no queued message."""
         if self._end is None:
             self._end = dispatcher.SessionEnd(reason=reason, message=message)
         self.allow_sending()

@@ -22,7 +22,9 @@ _CONTAINER_ID = re.compile("[0-9a-f]{64}")
 def check_hello(hello: dispatcher.SessionHello) -> None:
     """Raises InvalidArgument if the agent's first message (its *hello*) is malformed or too large."""
     if not 0 < len(hello.boot_id) <= MAX_WORD:
-        raise InvalidArgument(f"the agent's first message must have a boot id of 1 to {MAX_WORD} characters")
+        raise InvalidArgument(
+            f"the agent's first message must have a boot id of 1 to {MAX_WORD} characters; this is a bug"
+        )
     check_description(hello.description)
 
 
@@ -36,15 +38,18 @@ def check_description(description: types.NodeDescription) -> None:
             "give the node fewer or shorter labels"
         )
     if len(description.hostname) > MAX_WORD:
-        raise InvalidArgument(f"the host's name must have at most {MAX_WORD} characters")
+        raise InvalidArgument(f"the host's name must have at most {MAX_WORD} characters; rename the host")
     for address in (description.address, description.data_path_address):
         if address and not is_node_address(address):
             raise InvalidArgument(
-                f"the node's address {address[:MAX_WORD]!r} is no IP address that other nodes could reach"
+                f"the node's address {address[:MAX_WORD]!r} is no IP address that other nodes could reach; "
+                "correct --advertise-addr or --data-path-addr"
             )
     for request in description.attachments:
         if not _CONTAINER_ID.fullmatch(request.container_id):  # others must not take it for a task or a service
-            raise InvalidArgument(f"{request.container_id[:MAX_WORD]!r} is not the id of a standalone container")
+            raise InvalidArgument(
+                f"{request.container_id[:MAX_WORD]!r} is not the id of a standalone container; this is a bug in the agent"
+            )
     for title, text in _displayed_texts(description):
         if not is_word(text):
             raise InvalidArgument(f"the node's {title} {text[:MAX_WORD]!r} contains control characters; remove them")
@@ -95,6 +100,7 @@ def shorten_status(status: types.TaskStatus) -> types.TaskStatus:
     short = fit_status(status)
     if short.ByteSize() > MAX_STATUS_BYTES:
         raise InvalidArgument(
-            f"a task's status of {short.ByteSize()} bytes is larger than the {MAX_STATUS_BYTES} allowed"
+            f"a task's status has {short.ByteSize()} bytes even after shortening, but the limit is {MAX_STATUS_BYTES}; "
+            "this is a bug"
         )
     return short

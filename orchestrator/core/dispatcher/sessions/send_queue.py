@@ -37,7 +37,8 @@ BATCH = 50  # sessions; writing to them takes about 20 ms
 class SendQueue[K: Hashable]:
     """Decides when each session may send.
 
-    `put` the sessions that have messages, and `take` them from `ready_at` on. `now` is a monotonic clock."""
+    Call `put` for each session that has messages. From the time `ready_at` on, `take_ready` returns those that may send.
+    `now` is a monotonic time."""
 
     def __init__(self) -> None:
         self._released: OrderedDict[K, None] = OrderedDict()  # their round has started
@@ -66,7 +67,7 @@ class SendQueue[K: Hashable]:
         return now < self._throttled_until
 
     def ready_at(self) -> float:
-        """The time from which `take` returns sessions. Infinite if the queue is empty."""
+        """The time from which `take_ready` returns sessions. Infinite if the queue is empty."""
         if self._released:
             return -math.inf
         if self._urgent:
@@ -75,7 +76,7 @@ class SendQueue[K: Hashable]:
             return max(self._next_round, self._bulk_ready_at())
         return math.inf
 
-    def take(self, now: float) -> list[K]:
+    def take_ready(self, now: float) -> list[K]:
         """Removes and returns the next batch of sessions that may send."""
         if now >= self._next_round:
             sessions = [*self._urgent, *self._take_bulk(now)]

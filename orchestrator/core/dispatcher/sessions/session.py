@@ -51,7 +51,7 @@ class AgentSession:
 
     @property
     def reporter_name(self) -> str:
-        """The name under which the status queue acknowledges this session's statuses."""
+        """The name that identifies this session in the queue of task statuses, so that it gets its acknowledgements."""
         return f"session/{self.session_id}"
 
     def store_volume_report(self, report: dispatcher.VolumeReport) -> None:
@@ -64,7 +64,9 @@ class AgentSession:
         Raises InvalidArgument if the result is too large.
         """
         if result.ByteSize() > 2 * MAX_RESULT_BYTES:
-            raise InvalidArgument(f"the result of a read has at most {MAX_RESULT_BYTES} bytes")
+            raise InvalidArgument(
+                f"the agent's answer to a query exceeds the limit of {MAX_RESULT_BYTES} bytes; this is a bug"
+            )
         if take := self.reads.get(result.id):
             take(result)
 

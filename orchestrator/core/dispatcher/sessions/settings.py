@@ -26,7 +26,7 @@ class SettingsSource:
         self.update(snapshot, period)
 
     def update(self, snapshot: Snapshot, period: float) -> bool:
-        """Takes a new snapshot and period. Returns whether the common part changed, which affects every session."""
+        """Rebuilds the settings. Returns whether the common part changed, which affects every session."""
         self._nodes = snapshot.nodes  # not the snapshot, whose tasks would stay in memory
         before, self._common = self._common, self._make_common_settings(snapshot, period)
         return self._common != before

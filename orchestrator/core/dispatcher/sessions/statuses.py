@@ -78,7 +78,7 @@ class StatusQueue:
         if known is None or known.state <= status.state:
             self._pending[task_id, node_id] = status
 
-    def take(self) -> StatusBatch:
+    def take_batch(self) -> StatusBatch:
         """Removes and returns the next batch of statuses.
 
         Only a batch that empties the queue has sequence numbers to acknowledge, because a report may be split over batches.

@@ -1,7 +1,7 @@
 """Creates, finds and ends credentials: invitations, sessions and tokens. Pure.
 
 A token is the id of its credential, followed by a secret. Adding a credential also removes those that have expired or
-ended. Two of each user stay: the newest one, and the one that shows the last login.
+ended. But two credentials of each user always stay, for listings: the newest one, and the one of the last login.
 """
 
 import hashlib
@@ -36,13 +36,13 @@ def new_credential(
         id=token[:ID_LENGTH],
         user_id=user.id,
         type=type_,
-        secret_hash=_hash(token),
+        secret_hash=_hash_of_token(token),
         expires_at=timestamp(min(expires_at, ends_at or expires_at)),
         ends_at=timestamp(ends_at) if ends_at else None,
     )
 
 
-def _hash(token: str) -> bytes:
+def _hash_of_token(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()
 
 
@@ -57,7 +57,7 @@ def verify_token(snapshot: Snapshot, token: str, now: float) -> tuple[User, Cred
     """The valid credential that has this token, with its user. Raises Unauthenticated."""
     credential = snapshot.table(kinds.CREDENTIAL).get(token[:ID_LENGTH])
     user = user_of_credential(snapshot, credential, now)
-    if credential is None or user is None or not hmac.compare_digest(credential.secret_hash, _hash(token)):
+    if credential is None or user is None or not hmac.compare_digest(credential.secret_hash, _hash_of_token(token)):
         raise Unauthenticated(
             "the invitation or token was used already, has expired or was revoked; ask an administrator for a new one"
         )
@@ -93,7 +93,7 @@ def add(snapshot: Snapshot, new: Credential, now: float) -> list[Change]:
 def end(credential: Credential) -> Change:
     """The change that ends a credential by clearing its expiry.
 
-    The transaction fails if another one has changed or ended the credential meanwhile. A removal would not."""
+    Unlike a removal, this update fails if another transaction has changed or ended the credential meanwhile."""
     ended = copy_of(credential)
     ended.ClearField("expires_at")
     return Update(ended)
@@ -105,10 +105,9 @@ def end_all(snapshot: Snapshot) -> list[Change]:
 
 
 def guard_against_revocation(snapshot: Snapshot, session_id: str, now: float) -> Change:
-    """A change that rewrites the session as it is.
+    """A change that writes the session back unchanged, so that its transaction fails if the session is revoked meanwhile.
 
-    The change conflicts with a simultaneous `end` of the session, so a session cannot create a login link while it is being
-    revoked. Raises Unauthenticated."""
+    So a session cannot create a login link while it is being revoked. Raises Unauthenticated."""
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)
     if session is None or not user_of_credential(snapshot, session, now):
         raise Unauthenticated(f"your session has ended; {LOG_IN_AGAIN}")

@@ -34,7 +34,7 @@ def verified_claims(token: str, key_set: dict[str, Any], *, issuer: str, audienc
     _check_algorithm(token, issuer)
     claims = _signed_claims(token, key_set)
     if claims is None or claims.get("iss") != issuer:
-        raise Unauthenticated(f"the token is not signed by {issuer}")
+        raise Unauthenticated(f"the token is not signed by {issuer}; request a new one from that issuer")
     audiences = claims.get("aud")
     if audience not in (audiences if isinstance(audiences, list) else [audiences]):
         raise Unauthenticated(f"the token is meant for another audience; request it for the audience {audience}")

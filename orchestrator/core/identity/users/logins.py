@@ -2,6 +2,9 @@
 
 The caller has already verified the claims of OIDC tokens. The argument `token` is always a newly generated token, for
 the session that the login may create.
+
+A user *trusts* a CI job if the job's OIDC token matches the user's `--job-issuer` and `--job-claim`. The job may then log in
+as that user.
 """
 
 import hashlib
@@ -54,7 +57,7 @@ def log_in_by_token(snapshot: Snapshot, presented: str, token: str, now: float) 
 def log_in_idempotently(snapshot: Snapshot, presented: str, attempt: str, now: float) -> Login:
     """Logs a user in with the token `presented`, so that the client can retry.
 
-    The same secret `attempt` gets the same session. Raises Unauthenticated."""
+    `attempt` is a secret that the client chooses. A retry with the same one gets the same session. Raises Unauthenticated."""
     token = _hash_to_id(["id", presented, attempt]) + _hash_to_id(["secret", presented, attempt])
     is_repeat = token[:ID_LENGTH] in snapshot.table(kinds.CREDENTIAL)
     return log_in_by_token(snapshot, token if is_repeat else presented, token, now)
@@ -70,7 +73,7 @@ def needed_claims(provider: IdentityProvider) -> set[str]:
     return {claim, "email_verified"} if claim == "email" else {claim}
 
 
-def _has_unverified_group(provider: IdentityProvider, claims: Claims) -> bool:
+def _is_group_an_unverified_email(provider: IdentityProvider, claims: Claims) -> bool:
     """Whether the user's group is an email address that the provider has not verified.
 
     Users may type any address at the provider. Some providers never send the claim, and some send it as text."""
@@ -79,7 +82,7 @@ def _has_unverified_group(provider: IdentityProvider, claims: Claims) -> bool:
 
 def _claimed_groups(provider: IdentityProvider, claims: Claims) -> list[Any]:
     claimed = claims.get(groups_claim(provider))
-    if not claimed or _has_unverified_group(provider, claims):
+    if not claimed or _is_group_an_unverified_email(provider, claims):
         return []
     return claimed if isinstance(claimed, list) else [claimed]
 
@@ -91,16 +94,16 @@ def _account_from_claims(provider: IdentityProvider, claims: Claims) -> Provider
     return ProviderAccount(provider_id=provider.id, subject=claims["sub"], groups=mapped)
 
 
-def _known_user(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> User | None:
+def _stored_user_for_claims(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> User | None:
     return next((user for user in users_of(snapshot, provider) if user.account.subject == claims["sub"]), None)
 
 
 def update_groups(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> list[Change]:
     """The change that stores the groups that the provider now reports for a known user.
 
-    Commit it in its own transaction. Earlier sessions then lose a group even if this login is refused for that
-    reason."""
-    user, account = _known_user(snapshot, provider, claims), _account_from_claims(provider, claims)
+    Commit it in its own transaction. If the user has lost a group, earlier sessions then lose its rights even if this
+    login is refused."""
+    user, account = _stored_user_for_claims(snapshot, provider, claims), _account_from_claims(provider, claims)
     if user is None or user.account == account:
         return []
     changed = copy_of(user)
@@ -120,7 +123,7 @@ def log_in_by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: C
     """Logs a user in with the claims of an identity provider, and creates the user at the first login.
 
     Raises PermissionDenied if the user would have no rights."""
-    user = _known_user(snapshot, provider, claims)
+    user = _stored_user_for_claims(snapshot, provider, claims)
     created = []
     if user is None:
         name = _unused_user_name(snapshot, provider, claims)
@@ -141,7 +144,7 @@ def _why_no_rights(provider: IdentityProvider, claims: Claims) -> str:
     claim = groups_claim(provider)
     if claim not in claims:
         return f'has no claim "{claim}", only {some_of([_quoted(name) for name in sorted(claims)], 30)}'
-    if _has_unverified_group(provider, claims):
+    if _is_group_an_unverified_email(provider, claims):
         return "has an email address that the provider has not verified"
     groups = some_of([_quoted(group) for group in _claimed_groups(provider, claims)], 20)
     return f"is in no group that has rights here (the provider sent {groups or 'none'})"
@@ -170,10 +173,12 @@ def user_for_job(snapshot: Snapshot, claims: Claims) -> User:
     users = _users_trusting_job(snapshot, claims)
     if not users:
         raise Unauthenticated(
-            "no user trusts the issuer and the claims of this job's token; the leader's log says what differs"
+            "no user's --job-issuer and --job-claim match this CI job's token; the leader's log says what differs"
         )
     if len(users) > 1:
-        raise Unauthenticated("several users trust this job's token; the leader's log names them")
+        raise Unauthenticated(
+            "this CI job's token matches the --job-claim of several users; the leader's log names them"
+        )
     return users[0]
 
 

@@ -51,7 +51,7 @@ class IssuerFailure(FailedPrecondition):
         self.problem = problem
 
 
-class _Client(NamedTuple):
+class _OAuthClient(NamedTuple):
     id: str
     secret: str
     is_for_devices: bool
@@ -80,7 +80,7 @@ class Issuer:
         issuer = cls(url, await asyncio.to_thread(_tls_context, ca_pem), {})
         issuer.settings = await issuer.request(f"{url.rstrip('/')}/.well-known/openid-configuration")
         if (own := issuer.settings.get("issuer")) != url:
-            raise issuer.failure(f"calls itself {str(own)[:200]!r}")
+            raise issuer.failure(f"calls itself {str(own)[:200]!r}, but the two URLs must be equal")
         return issuer
 
     def endpoint(self, name: str) -> str:
@@ -166,13 +166,13 @@ async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLog
             valid_seconds=int(device.get("expires_in", LOGIN_SECONDS)),
         )
     except KeyError, TypeError, ValueError, OverflowError:
-        raise issuer.failure("sent no code for the device") from None
+        raise issuer.failure("sent no valid device code") from None
 
 
 async def finish_login(
     spec: IdentityProviderSpec, grant: ProviderGrant, now: float, *, needed_claims: Set[str]
 ) -> Json:
-    """The user's verified claims. Raises Pending, and the errors of `Issuer`."""
+    """The user's verified claims. Raises `Pending`, and the errors of `Issuer`."""
     issuer = await Issuer.discover(spec.issuer, spec.ca_pem)
     if grant.device_code:
         form = {"grant_type": "urn:ietf:params:oauth:grant-type:device_code", "device_code": grant.device_code}
@@ -193,17 +193,17 @@ async def finish_login(
         issuer.endpoint("userinfo_endpoint"), authorization=f"Bearer {tokens.get('access_token')}"
     )
     if more.get("sub") != claims["sub"]:
-        raise issuer.failure("described another user")
+        raise issuer.failure("sent the profile of another user than the one who logged in")
     return more | claims
 
 
-def _oauth_client(spec: IdentityProviderSpec, *, device: bool) -> _Client:
+def _oauth_client(spec: IdentityProviderSpec, *, device: bool) -> _OAuthClient:
     if device and spec.device_client_id:
-        return _Client(spec.device_client_id, spec.device_client_secret, device)
-    return _Client(spec.client_id, spec.client_secret, device)
+        return _OAuthClient(spec.device_client_id, spec.device_client_secret, device)
+    return _OAuthClient(spec.client_id, spec.client_secret, device)
 
 
-def _client_auth_options(client: _Client, methods: object) -> list[tuple[Json, str]]:
+def _client_auth_options(client: _OAuthClient, methods: object) -> list[tuple[Json, str]]:
     """The ways in which the client can authenticate, in the order in which to try them.
 
     Each is a pair of form fields and an `Authorization` header. A provider lists the methods of all its clients, and
@@ -223,7 +223,7 @@ def _client_auth_options(client: _Client, methods: object) -> list[tuple[Json, s
     return [in_form, (named, basic)] if "client_secret_post" in offered else [(named, basic)]
 
 
-async def _post_as_client(issuer: Issuer, client: _Client, endpoint: str, form: Json) -> Json:
+async def _post_as_client(issuer: Issuer, client: _OAuthClient, endpoint: str, form: Json) -> Json:
     """Sends a form with the client's credentials. If the provider refuses each way to send them, returns its first error."""
     refusals = []
     for fields, authorization in _client_auth_options(

@@ -33,7 +33,7 @@ def add_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now:
     Raises PermissionDenied unless a route of the host admits the user of the code's session."""
     host = request.host
     if not re.fullmatch(r"[a-z0-9._-]{1,253}", host):
-        raise InvalidArgument("the host is not a domain")
+        raise InvalidArgument("the site's host name is not a valid domain")
     session = _session_of_code(snapshot, code)
     teams, admitted = _user_and_teams_of_session(snapshot, session).teams, _admitted_teams(snapshot, host)
     if not admitted or (ADMINS not in teams and admitted.isdisjoint(teams)):
@@ -50,7 +50,7 @@ def add_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now:
 def redeem_code(snapshot: Snapshot, request: RedeemSiteCodeRequest, now: float) -> list[Change]:
     """Exchanges a code for a site's cookie.
 
-    Raises Unauthenticated. A request may be repeated, but never with another cookie."""
+    Raises Unauthenticated. The same request may be repeated, but a code never yields a second cookie."""
     if not re.fullmatch(r"[0-9A-F]{64}", request.digest):
         raise InvalidArgument("digest: give the SHA-256 of the cookie, in hexadecimal capitals")
     session = copy_of(_session_of_code(snapshot, request.code))

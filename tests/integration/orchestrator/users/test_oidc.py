@@ -130,7 +130,7 @@ def test_a_job_exchanges_its_token_once(swarm: Swarm, provider: OidcProvider, la
     swarm.admin("user", "update", f"--job-issuer-ca={provider.ca}", "pipeline")
     for wrong, message in (
         (provider.job_token(**claims | {"aud": "other"}), "another audience"),
-        (provider.job_token(**claims | {"repository_id": "8"}), "no user trusts"),
+        (provider.job_token(**claims | {"repository_id": "8"}), "no user's --job-issuer"),
         (provider.job_token(**claims, exp=int(time.time()) - 600), "expired"),
         (token.rpartition(".")[0] + ".", "not signed"),
     ):

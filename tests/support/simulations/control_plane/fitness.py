@@ -74,6 +74,6 @@ class Hosts:
         self._write()
 
     def _write(self) -> None:
-        if changes := self._intents.take().changes(self.world.snapshot, self.world.now):
+        if changes := self._intents.take_all().changes(self.world.snapshot, self.world.now):
             self.world.commit("dispatcher", changes)
             assert 3 * len(self.out()) <= len(self.world.snapshot.nodes)

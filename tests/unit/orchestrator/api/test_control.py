@@ -760,7 +760,7 @@ async def test_users_and_servers_get_certificates(api: Api) -> None:
 
     assert peer_from_certificate(await issue("viewer")).role is Role.VIEWER
     assert peer_from_certificate(await issue("server", ["registry.lab", "10.0.0.1"])).role is Role.SERVER
-    with pytest.raises(InvalidArgument, match="'swarm-manager' is how a node proves itself"):
+    with pytest.raises(InvalidArgument, match="'swarm-manager' is reserved for the certificates of nodes"):
         await issue("server", ["swarm-manager"])
     with pytest.raises(InvalidArgument, match="say admin, viewer or server"):
         await issue("manager")

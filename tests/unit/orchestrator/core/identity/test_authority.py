@@ -62,15 +62,15 @@ def test_users_are_no_servers_and_servers_are_no_nodes(authority: RootAuthority)
 @pytest.mark.parametrize(
     ("subject", "problem"),
     [
-        (Subject("Eve", Role.LOCAL), "no certificate can carry 'local'"),
-        (Subject("Eve", Role.ANONYMOUS), "no certificate can carry 'anonymous'"),
+        (Subject("Eve", Role.LOCAL), "no certificates with the role 'local'"),
+        (Subject("Eve", Role.ANONYMOUS), "no certificates with the role 'anonymous'"),
         (Subject("Eve", Role.ADMIN, ("eve.lab",)), "only a server's"),
         (Subject("n1", Role.MANAGER, ("eve.lab",)), "only a server's"),
         (Subject("registry", Role.SERVER), "at least one"),
         (Subject("registry", Role.SERVER, ("no host",)), "neither a host name nor an IP"),
         (Subject("registry", Role.SERVER, ("registry.lab\nswarm-manager",)), "neither a host name nor an IP"),
         *(
-            (Subject(name, Role.ADMIN), "printable characters, 1 to 64 bytes")
+            (Subject(name, Role.ADMIN), "printable characters, and be 1 to 64 bytes")
             for name in ("", "x" * 65, "é" * 33, "a\nb")
         ),
     ],
@@ -97,7 +97,7 @@ def test_only_nodes_carry_the_names_by_which_nodes_prove_themselves(authority: R
         Subject(name, Role.SERVER, ("registry.lab",)),
         Subject("registry", Role.SERVER, ("registry.lab", name)),
     ):
-        with pytest.raises(InvalidArgument, match="how a node proves itself"):
+        with pytest.raises(InvalidArgument, match="reserved for the certificates of nodes"):
             authority.issue(csr, subject, now=NOW)
 
 

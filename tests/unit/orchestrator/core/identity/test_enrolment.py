@@ -192,7 +192,7 @@ async def test_a_rotated_token_is_refused(tmp_path: Path) -> None:
         rotated = copy_of(current)
         rotated.join_secrets.worker = new_secret()
         await cluster.transactions.commit([Update(rotated)])
-        with pytest.raises(Unauthenticated, match=r"not valid \(any more\): it may have been rotated"):
+        with pytest.raises(Unauthenticated, match=r"not valid, probably because it was rotated"):
             await joining(manager, token, tmp_path)
         assert len(cluster.store.snapshot().nodes) == 1
 
@@ -244,7 +244,7 @@ async def test_a_malformed_request_leaves_no_half_made_node(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("field", "value", "sentence"),
     [
-        ("request_id", "", "request_id: an id that the host makes up is needed"),
+        ("request_id", "", "request_id: give a unique id"),
         ("hostname", "", "hostname: '' must be 1 to 253 printable characters; rename the host"),
         ("hostname", "a\x1b[2J", r"hostname: 'a\\x1b\[2J' must be 1 to 253"),
         ("hostname", "h" * 254, "hostname: 'h{253}' must be 1 to 253"),

@@ -27,7 +27,7 @@ async def test_it_ends_also_where_the_cancellation_is_lost(monkeypatch: pytest.M
         except asyncio.CancelledError:
             raise Unavailable("leader: Internal error from Core") from None
 
-    monkeypatch.setattr(RelayClient, "_relay", lost)
+    monkeypatch.setattr(RelayClient, "_run_one_stream", lost)
     task = asyncio.create_task(RelayClient(hub(), MagicMock(), rng=random.Random(1)).run())
     await asyncio.sleep(0.01)
     task.cancel()

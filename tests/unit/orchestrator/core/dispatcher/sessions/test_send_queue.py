@@ -32,7 +32,7 @@ class Timeline:
         end = self.now + seconds
         while (ready_at := self.queue.ready_at()) <= end:
             self.now = max(self.now, ready_at)
-            batch = self.queue.take(self.now)
+            batch = self.queue.take_ready(self.now)
             assert 0 < len(batch) <= BATCH
             self.sent += [(self.now, session) for session in batch]
         self.now = end

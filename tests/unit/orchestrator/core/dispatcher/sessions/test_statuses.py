@@ -21,7 +21,7 @@ def update(task_id: str, state: types.TaskState.ValueType, message: str = "") ->
 
 
 def states_of(queue: StatusQueue) -> dict[str, int]:
-    return {task_id: status.state for (task_id, _), status in queue.take().statuses.items()}
+    return {task_id: status.state for (task_id, _), status in queue.take_batch().statuses.items()}
 
 
 def test_the_newest_state_of_each_task_is_kept() -> None:
@@ -29,7 +29,7 @@ def test_the_newest_state_of_each_task_is_kept() -> None:
     queue.add_report("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING), update("t2", types.TASK_STATE_READY)])
     queue.add_report("s", 2, "n1", [update("t1", types.TASK_STATE_RUNNING)])
     queue.add_report("s", 3, "n1", [update("t1", types.TASK_STATE_PREPARING)])  # late
-    batch = queue.take()
+    batch = queue.take_batch()
     assert batch.sequences == {"s": 3}
     assert batch.statuses["t1", "n1"].state == types.TASK_STATE_RUNNING
     assert not queue
@@ -38,10 +38,10 @@ def test_the_newest_state_of_each_task_is_kept() -> None:
 def test_what_was_not_committed_waits_again_behind_what_is_newer() -> None:
     queue = StatusQueue()
     queue.add_report("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING), update("t2", types.TASK_STATE_READY)])
-    batch = queue.take()
+    batch = queue.take_batch()
     queue.add_report("s", 2, "n1", [update("t1", types.TASK_STATE_RUNNING)])
     queue.requeue(batch)
-    again = queue.take()
+    again = queue.take_batch()
     assert again.sequences == {"s": 2}
     assert {id_: status.state for (id_, _), status in again.statuses.items()} == {
         "t1": types.TASK_STATE_RUNNING,
@@ -56,14 +56,14 @@ async def test_a_report_on_the_task_of_another_node_does_not_displace_the_real_o
     queue.add_report("s1", 1, "n1", [update("t1", types.TASK_STATE_RUNNING)])
     queue.add_report("s2", 1, "n2", [update("t1", types.TASK_STATE_FAILED)])
     running = types.TaskStatus(state=types.TASK_STATE_RUNNING)
-    assert status_changes(snapshot, queue.take()) == [SetTaskStatus("t1", running)]
+    assert status_changes(snapshot, queue.take_batch()) == [SetTaskStatus("t1", running)]
 
 
 def test_a_large_queue_is_taken_in_parts_and_acknowledged_with_the_last() -> None:
     queue = StatusQueue()
     count = statuses.MAXIMUM_BATCH + 10
     queue.add_report("s", 7, "n1", [update(f"t{i}", types.TASK_STATE_RUNNING) for i in range(count)])
-    first, second = queue.take(), queue.take()
+    first, second = queue.take_batch(), queue.take_batch()
     assert (len(first.statuses), first.sequences) == (statuses.MAXIMUM_BATCH, {})
     assert (len(second.statuses), second.sequences) == (10, {"s": 7})
 
@@ -75,7 +75,7 @@ def test_long_statuses_travel_in_batches_that_fit_into_a_message() -> None:
     queue.add_report("s", 1, "n1", [update(f"t{i}", types.TASK_STATE_RUNNING, long) for i in range(count)])
     taken = 0
     while queue:
-        batch = queue.take()
+        batch = queue.take_batch()
         taken += len(batch.statuses)
         assert 0 < sum(part.ByteSize() for part in batch.by_node()) < MAX_MESSAGE_BYTES
     assert (taken, batch.sequences) == (count, {"s": 1})
@@ -87,7 +87,7 @@ def test_texts_that_are_too_long_are_cut_and_what_is_still_too_large_is_refused(
     long.container.last_output = "c" * 100_000
     long.container.exit_code = 3
     queue.add_report("s", 1, "n1", [dispatcher.TaskStatusUpdate(task_id="t1", status=long)])
-    [kept] = queue.take().statuses.values()
+    [kept] = queue.take_batch().statuses.values()
     assert (
         kept.ByteSize() <= MAX_STATUS_BYTES and kept.state == types.TASK_STATE_FAILED and kept.container.exit_code == 3
     )
@@ -95,7 +95,7 @@ def test_texts_that_are_too_long_are_cut_and_what_is_still_too_large_is_refused(
         assert len(text) == MAX_STATUS_TEXT and text.endswith("(cut)")
     assert len(long.message) == 100_000, "what was reported is not changed in place"
     long.container.container_id = "d" * 100_000
-    with pytest.raises(InvalidArgument, match="larger than"):
+    with pytest.raises(InvalidArgument, match="even after shortening"):
         queue.add_report("s", 2, "n1", [dispatcher.TaskStatusUpdate(task_id="t1", status=long)])
 
 
@@ -167,7 +167,7 @@ async def test_only_updates_of_the_reporters_own_tasks_is_written() -> None:
             update("gone", types.TASK_STATE_RUNNING),
         ],
     )
-    changes = status_changes(snapshot, queue.take())
+    changes = status_changes(snapshot, queue.take_batch())
     assert [change.task_id for change in changes] == ["mine", "orphan"]
     assert all(isinstance(change, SetTaskStatus) for change in changes)
 
@@ -183,7 +183,7 @@ async def test_an_agent_cannot_write_states_that_belong_to_managers(state: types
     snapshot = await world.commit(Create(task("t1", "n1", state=types.TASK_STATE_PENDING)))
     queue = StatusQueue()
     queue.add_report("s", 1, "n1", [update("t1", state)])
-    assert status_changes(snapshot, queue.take()) == []
+    assert status_changes(snapshot, queue.take_batch()) == []
 
 
 async def test_a_new_message_in_the_same_state_is_written() -> None:
@@ -192,4 +192,4 @@ async def test_a_new_message_in_the_same_state_is_written() -> None:
     snapshot = await world.commit(Create(task("t1", "n1", state=types.TASK_STATE_PREPARING)))
     queue = StatusQueue()
     queue.add_report("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING, "pulling image")])
-    assert len(status_changes(snapshot, queue.take())) == 1
+    assert len(status_changes(snapshot, queue.take_batch())) == 1

@@ -151,7 +151,10 @@ async def test_a_job_that_two_users_trust_is_neither_and_only_the_log_names_them
     wider = User(id="u2", spec=UserSpec(name="ci", jobs=JobTrust(issuer="https://ci", claims={"id": "7"})))
     before = api.snapshot
     await api.transactions.commit([Create(wider)])
-    with pytest.raises(Unauthenticated, match=r"^several users trust this job's token; the leader's log names them$"):
+    with pytest.raises(
+        Unauthenticated,
+        match=r"^this CI job's token matches the --job-claim of several users; the leader's log names them$",
+    ):
         logins.log_in_job(api.snapshot, JOB, api.ids() * 2, 0)
     assert logins.why_job_is_untrusted(api.snapshot, JOB).startswith(
         "several users trust it (ann, ci); change their --job-claim"

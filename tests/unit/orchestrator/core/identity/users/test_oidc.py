@@ -52,7 +52,7 @@ async def test_the_code_of_another_login_is_refused_although_the_provider_ignore
 
 async def test_the_groups_of_another_user_are_not_taken(provider: Provider) -> None:
     provider.userinfo = {"sub": "2", "roles": ["ops"]}
-    with pytest.raises(FailedPrecondition, match="described another user; ask an administrator"):
+    with pytest.raises(FailedPrecondition, match="another user than the one who logged in; ask an administrator"):
         await log_in(provider)
 
 
@@ -70,7 +70,7 @@ async def test_the_secret_goes_only_to_https(provider: Provider, changes: dict[s
 async def test_a_wrong_response_for_a_device_is_the_issuers_failure(changes: dict[str, Json], fields: Json) -> None:
     assert (await oidc.start_login(SPEC, "")).user_code == "AB-CD"
     changes["/device"] = fields
-    with pytest.raises(FailedPrecondition, match="sent no code for the device; ask an administrator"):
+    with pytest.raises(FailedPrecondition, match="sent no valid device code; ask an administrator"):
         await oidc.start_login(SPEC, "")
 
 

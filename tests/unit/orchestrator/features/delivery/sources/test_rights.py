@@ -136,7 +136,9 @@ def test_no_allowance_opens_a_setting_of_administrators_or_an_unknown_one(
     network: types.NetworkSpec, sentence: str
 ) -> None:
     request = DeployStackRequest(name="shop", contents={"networks": [network]})
-    with pytest.raises(PermissionDenied, match=f"^the files have a setting that Git cannot deploy: {sentence}$"):
+    with pytest.raises(
+        PermissionDenied, match=f"^the stack's files have a setting that a Git push may not deploy: {sentence}$"
+    ):
         admit_release(state(building()), CERTIFIED, request)
 
 
