@@ -46,9 +46,9 @@ def alert_watch_of(service: Service) -> AlertWatch:
 
 
 def lacks_alert_verdict(service: Service) -> bool:
-    """Whether the service has an update or a canary that has not failed, and whose alerts have not been evaluated yet.
+    """Whether the service has an update or a canary whose alerts are still to be evaluated.
 
-    False for a rollback, because alerts never fail one."""
+    False once that update or canary has failed. Also false for a rollback, because alerts never fail one."""
     is_updating = service.update_status.state == types.UPDATE_STATE_UPDATING
     is_open = not service.canary.failure if service.HasField("canary") else is_updating
     return is_open and not (alert_watch_of(service).HasField("verdict") or service.removing or service.stopped)

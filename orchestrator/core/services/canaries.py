@@ -53,7 +53,7 @@ def turn_update_into_canary(
         ) from None
     check_canary_volumes(after, updated)
     changed = copy_of(service)
-    changed.spec.CopyFrom(_with_task_spec_of(updated.spec, service.spec))
+    changed.spec.CopyFrom(_with_task_spec_copied_from(updated.spec, service.spec))
     keep_count(service, changed)
     changed.ClearField("update_status")
     canary = changed.canary
@@ -84,7 +84,7 @@ def _check_service_allows_canary(service: types.Service, request: UpdateServiceR
         )
     if request.HasField("canary_percent") and not service.spec.routes:
         raise InvalidArgument(
-            f'service "{name}" has no domain, so its canary gets connections by its number of tasks; leave out --canary-share'
+            f'service "{name}" has no domain, so no proxy can send its canary a share of the requests; leave out --canary-share'
         )
     if service.stopped or service.waiting or not request.spec.mode.replicated.replicas:
         raise FailedPrecondition(f'service "{name}" has no replicas to compare a canary with; start it first')
@@ -127,11 +127,11 @@ def with_canary_spec(snapshot: Snapshot, service: types.Service) -> types.Servic
             f'service "{name}" has no canary; start one with `swarmctl service update --canary 1 --image IMAGE {name}`'
         )
     promoted = copy_of(service)
-    promoted.spec.CopyFrom(_with_task_spec_of(service.spec, revision.spec))
+    promoted.spec.CopyFrom(_with_task_spec_copied_from(service.spec, revision.spec))
     return promoted
 
 
-def _with_task_spec_of(spec: types.ServiceSpec, other: types.ServiceSpec) -> types.ServiceSpec:
+def _with_task_spec_copied_from(spec: types.ServiceSpec, other: types.ServiceSpec) -> types.ServiceSpec:
     merged = deepcopy(spec)
     merged.task.CopyFrom(other.task)
     merged.image_ports[:] = other.image_ports or spec.image_ports

@@ -1,4 +1,4 @@
-"""Decides the changes for creating, updating and removing a service. Each new spec passes the `gate`.
+"""Decides the changes for creating, updating and removing a service. `gate.admit` checks each new spec.
 
 A service gets a new revision only if its task spec changes. The new revision causes the replacement of its tasks. All other
 settings, for example replicas, labels and ports, change without a new revision.
@@ -41,7 +41,7 @@ def create_service(
     """Returns the changes that create a service and its first revision.
 
     `spec` must be valid. With `take_routes`, the service takes its routes from other services of its stack.
-    `in_release` is true if the change is part of a stack's release, which gives some warnings once for all its
+    `in_release` is true if the change is part of the deployment of a stack, which gives some warnings once for all its
     services. Raises NotFound, and the errors of `gate.admit`."""
     stored = with_object_ids(snapshot, spec)
     check_new_secret_variables(snapshot, stored, types_pb2.ServiceSpec())
@@ -74,7 +74,7 @@ def update_service(
     check_updatable(service, version)
     if service.spec.task.HasField("one_off"):
         raise FailedPrecondition(
-            f'service "{service.spec.name}" is a command of `service run`; wait for it, or remove it'
+            f'service "{service.spec.name}" is a command of `service run` and cannot be updated; wait for it, or remove it'
         )
     if spec.name != service.spec.name:
         raise InvalidArgument(f'name: service "{service.spec.name}" cannot be renamed to "{spec.name}"; create another')
@@ -91,7 +91,7 @@ def update_service(
     changed = copy_of(service)
     changed.spec.CopyFrom(stored)
     keep_count(service, changed)
-    _update_earlier_role(service, changed, is_rollback=is_rollback)
+    _update_role_recorded_by_upgrade(service, changed, is_rollback=is_rollback)
     if current is not None and current.spec.task == stored.task:
         needs_new_tasks = stored.ports != service.spec.ports or is_singleton(stored) != is_singleton(service.spec)
         if needs_new_tasks and is_paused(service):
@@ -119,11 +119,11 @@ def update_service(
     )
 
 
-def _update_earlier_role(old: types_pb2.Service, new: types_pb2.Service, *, is_rollback: bool) -> None:
+def _update_role_recorded_by_upgrade(old: types_pb2.Service, new: types_pb2.Service, *, is_rollback: bool) -> None:
     """Updates `new.earlier_role`, the role (such as database) that a swarm upgrade recorded for an older service.
 
-    The new spec is marked as examined, so that the migration skips it. If a label has overridden the recorded role, the
-    next change deletes the record. Until then, a rollback of that label brings the role back."""
+    The new spec is marked as examined, so that the upgrade records no role for it. If a label has overridden the recorded
+    role, the next change deletes the record. Until then, a rollback of that label brings the role back."""
     if new.spec == old.spec or old.created_by_level >= FIRST_LEVEL:
         return
     if not is_rollback and record_in_force(old.earlier_role, old.spec) != old.earlier_role:
@@ -141,7 +141,9 @@ def scale_sidecars(
     changes, warnings = list(update.changes), list(update.warnings)
     if (main := main_service_of(snapshot, service.id)) is not None:
         name, other = spec.name, main.spec.name
-        warnings.append(f"with other replicas than {other}, {name} leaves its pod; to scale the pod, scale {other}")
+        warnings.append(
+            f"sidecar {name} leaves its pod, because its number of replicas differs from {other}; to scale both, scale {other}"
+        )
     for sidecar in sidecars_of(snapshot, service.id):
         scaled = copy_of(sidecar)
         scaled.spec.mode.CopyFrom(spec.mode)
@@ -150,10 +152,10 @@ def scale_sidecars(
 
 
 def remove_service(snapshot: Snapshot, service: types_pb2.Service) -> list[Change]:
-    """Marks a service for removal. The reaper stops its tasks and then removes it.
+    """Marks a service for removal. The managers then stop its tasks and delete it.
 
-    The paths that it protected with `basic-auth`, `allow` or `login` are closed, so that no other route exposes
-    them."""
+    The URL paths that it protected with `basic-auth`, `allow` or `login` refuse all requests from now on, so that no
+    route with a shorter prefix exposes them."""
     if service.removing:
         return []
     changed = copy_of(service)
@@ -164,6 +166,7 @@ def remove_service(snapshot: Snapshot, service: types_pb2.Service) -> list[Chang
 
 
 def check_updatable(service: types_pb2.Service, version: int) -> None:
+    """Raises FailedPrecondition if the service is being removed, and Conflict if it is no longer at `version`."""
     if service.removing:
         raise FailedPrecondition(f'service "{service.spec.name}" is being removed and cannot change any more')
     if version != service.meta.version:

@@ -14,7 +14,8 @@ from orchestrator.core.store import Snapshot
 def check_name_free(snapshot: Snapshot, name: str, *, own: Service) -> None:
     """Raises AlreadyExists if another service has the same name. Ignores case, because DNS does.
 
-    The store's own rule respects case, because older versions allowed names that differ only in case."""
+    Only a new service is checked: `own`, the stored one, is then empty. The store itself accepts names that differ only in
+    case, because older versions allowed them."""
     if own.id:
         return
     for service in snapshot.services.named_in_any_case(name):
@@ -29,7 +30,7 @@ def check_name_free(snapshot: Snapshot, name: str, *, own: Service) -> None:
 def check_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> None:
     """Raises NotFound if a dependency does not exist, and InvalidArgument if services would wait for each other.
 
-    The dependencies in `known`, the stored spec, may have been removed since."""
+    A dependency that the stored spec `known` has already need not exist, because it may have been removed since."""
     earlier = {each.service for each in known.depends_on}
     for each in spec.depends_on:
         if (

@@ -1,7 +1,7 @@
 """Finds the services of a stack that use another one: they depend on it, or name its address. Pure.
 
-A release asks this for each of its services, and the snapshot changes between two calls. So the table of services has
-an index of their settings, and a config, which may be large, is searched only once.
+A stack's deployment asks this for each of its services, and the snapshot changes between two calls. So the table of
+services has an index of their settings, and a config, which may be large, is searched only once.
 """
 
 from collections.abc import Collection, Iterator, Sequence

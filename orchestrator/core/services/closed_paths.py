@@ -19,9 +19,9 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, m
 def close_protected_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
     """Keeps the paths that a removed service protected from becoming public. Commit the changes with the removal.
 
-    The services that would now get these requests get routes that refuse them. The removal of a preview (a cloned
-    stack) closes no path outside its own stack. Otherwise the service with the wildcard domain of all previews would
-    collect one closed route for each."""
+    The services that would now get these requests get routes that refuse them. A preview, which is a temporary or cloned
+    stack, adds no such route to a service outside itself. Otherwise the service with the wildcard domain of all previews
+    would collect one closed route for each."""
     others = [each for each in snapshot.services.routed() if each.id != removed.id]
     left = [route for each in others for route in each.spec.routes]
     closed = closing(RouteTable([*left, *removed.spec.routes]), left)
@@ -31,7 +31,7 @@ def close_protected_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
     for service in others:
         may_hold = not is_preview or service.spec.labels.get(STACK_LABEL) == stack.spec.name
         added = [route for route in closed if may_hold and parents.holder(route) == service.spec.name]
-        changes += _change_routes(service, [*_needed_routes(service.spec, parents), *added])
+        changes += _change_routes(service, [*_routes_to_keep(service.spec, parents), *added])
     return changes
 
 
@@ -66,11 +66,15 @@ def drop_orphaned_closed_routes(snapshot: Snapshot, changes: list[Change]) -> li
     routed = snapshot.with_changes(changes).services.routed()
     parents = Parents([each.spec for each in routed])
     return merge_changes(
-        [*changes, *(one for each in routed for one in _change_routes(each, _needed_routes(each.spec, parents)))]
+        [
+            *changes,
+            *(one for each in routed for one in _change_routes(each, _routes_to_keep(each.spec, parents))),
+        ]
     )
 
 
-def _needed_routes(spec: ServiceSpec, parents: Parents) -> Iterable[Route]:
+def _routes_to_keep(spec: ServiceSpec, parents: Parents) -> Iterable[Route]:
+    """The service's routes, without the closed ones whose path no other route would expose."""
     return (route for route in spec.routes if not is_closed(route) or parents.holder(route))
 
 

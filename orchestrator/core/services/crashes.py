@@ -1,8 +1,8 @@
-"""Recognizes crash loops from the history of a service's slots, for findings, updates and releases. Pure.
+"""Recognizes crash loops from the task history of a service's slots. Pure.
 
 A loop alternates between a running task and none. So the result must not depend on whether a task runs at the moment. A
-loop lasts until a task has run clearly longer than those that crashed. This keeps the kind and the severity of its
-finding in `status` stable.
+loop lasts until a task has run clearly longer than those that crashed. Otherwise the warning in `swarmctl status` would
+come and go.
 """
 
 import signal
@@ -57,7 +57,7 @@ def find_crash_loop(service: types.Service, tasks: Sequence[types.Task], now: fl
 def crash_loop_began_at(service: types.Service, tasks: Sequence[types.Task], now: float) -> float:
     """The wall-clock time of the earliest crash of any crash loop that the task history still has. 0 without a loop."""
     looping = (slot for slot in _slots_with_exits(tasks) if find_crash_loop(service, slot, now))
-    return min(filter(None, map(_first_crash_at, looping)), default=0.0)
+    return min(filter(None, map(_last_crash_series_began_at, looping)), default=0.0)
 
 
 def last_crash(snapshot: Snapshot, service: types.Service, now: float) -> types.Task | None:
@@ -115,7 +115,7 @@ def _slots_with_exits(tasks: Sequence[types.Task]) -> list[Slot]:
     return list(slots.values())
 
 
-def _first_crash_at(slot: Slot) -> float:
+def _last_crash_series_began_at(slot: Slot) -> float:
     """When the last series of crashes began. A long run, another revision or a planned stop separates two series."""
     began = 0.0
     for task in filter(is_ended, reversed(slot)):
@@ -140,7 +140,9 @@ def _has_loop_by_failure_count(service: types.Service, task: types.Task, slot: S
 
 
 def _is_exit_intended(service: types.Service, task: types.Task, slot: Slot) -> bool:
-    """Whether exit code 0 is intended. A service without clients may use the restart delay as its schedule."""
+    """Whether exit code 0 is intended: the service is a job, does not restart the task, or runs periodically.
+
+    A service without domains and published ports may use its restart delay as a schedule."""
     spec, policy = service.spec, service.spec.task.restart
     is_periodic = seconds_of(policy.delay) > 0 and not spec.routes and not spec.ports
     return is_job(spec) or is_periodic or restart_at(task, slot, policy) is None
@@ -164,11 +166,11 @@ def _has_loop_by_history(task: types.Task, slot: Slot, now: float) -> bool:
 def _are_crashes_a_loop(crashed: Slot) -> bool:
     recent = [task for task in crashed if _exited_at(task) > _exited_at(crashed[-1]) - CRASH_WINDOW]
     if len(recent) == 2:
-        return _is_repeated_crash(*recent)
+        return _do_two_crashes_show_loop(*recent)
     return len(recent) >= CRASHES and min(map(running_seconds, recent)) < SHORT_RUN
 
 
-def _is_repeated_crash(first: types.Task, second: types.Task) -> bool:
+def _do_two_crashes_show_loop(first: types.Task, second: types.Task) -> bool:
     """Whether two crashes with the same exit code already show a loop. A slow loop needs minutes for a third crash."""
     ended = second.status.container
     may_be_killed = ended.exit_code in STOP_CODES and not ended.out_of_memory

@@ -1,8 +1,8 @@
 """Says which version of a service last wrote to its data, and whether a rollback to an earlier one is safe. Pure.
 
-A new version of a database may convert its files, and the old version may then fail on them. A service is *undeclared*
-if nothing shows whether it is a database or an application. Such a service gets the same care as a database, unless its
-node has seen that it only added files. Any version of an application can read its files.
+A new version of a database may convert its files, and the old version may then fail on them. An *application* is a service
+whose files any of its versions can read. If nothing shows which of the two a service is, it is treated as a database,
+unless its node has seen that it only added files.
 """
 
 from collections.abc import Sequence
@@ -24,6 +24,7 @@ from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_end
 
 
 def may_be_database(spec: types.ServiceSpec) -> bool:
+    """Whether the service is no job, and has a writable mount that may hold data."""
     return not is_job(spec) and bool(written_data(spec))
 
 
@@ -33,18 +34,22 @@ def may_convert_data(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def removed_databases(snapshot: Snapshot, stack: str) -> list[types.ServiceSpec]:
-    """The specs of the databases that releases have removed from the stack, the last one first."""
+    """The specs of the databases that deployments have removed from the stack, the last one first."""
     return [spec for release in reversed(snapshot.releases.of_stack(stack)) for spec in release.opened]
 
 
 def spec_before_rename(snapshot: Snapshot, spec: types.ServiceSpec) -> types.ServiceSpec | None:
-    """The spec of the last removed database of the stack that had the same data as `spec`. None if there is none."""
+    """The spec of the last removed database of the stack that had the same data as `spec`, or None.
+
+    A service that is renamed in its Compose file is removed and created again, so this is its spec under the old name."""
     removed = removed_databases(snapshot, spec.labels.get(STACK_LABEL, ""))
     return next((each for each in removed if common_data(each, spec)), None)
 
 
 def last_writing_revision(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
-    """The revision that may have written to the service's data last. If slots differ, the current or else the newest one."""
+    """The revision that may have written to the service's data last, or None.
+
+    If the slots have different last writers, the current revision is preferred, and then the newest."""
     slots = (_last_writer_in_slot(snapshot, service, tasks) for _, tasks in snapshot.tasks.slots(service.id))
     return max(filter(None, slots), key=lambda each: (each.id == service.revision_id, each.number), default=None)
 
@@ -55,8 +60,8 @@ def _last_writer_in_slot(
     """The revision that may have written last in this slot, or None.
 
     Among revisions with the same image and command, one that became ready is preferred. Two kinds of tasks are skipped:
-    a task that only added files and never became ready, and a task of an abandoned revision if an older task kept
-    running after it."""
+    a task that only added files and never became ready, and a task of a revision other than the current one if an older
+    task kept running after it."""
     last = None
     for task in reversed(slot):
         revision = snapshot.revisions.get(task.revision_id)
@@ -121,7 +126,7 @@ def has_current_revision_been_ready(snapshot: Snapshot, service: types.Service) 
 
 
 def was_task_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
-    """Whether the task became ready with its data, and its writes were not undone.
+    """Whether the task became ready. False if it is known to have left its data unchanged, or if its writes were undone.
 
     A task without checks and ports is reported as running at once. Such a task was ready only if it did not exit within
     the update's monitor period."""
@@ -149,12 +154,12 @@ def runs_other_version_on_same_data(one: types.ServiceSpec, other: types.Service
     is_same_image = first.image_digest == second.image_digest if is_pinned else first.image == second.image
     is_same = is_same_image and (first.command, first.args) == (second.command, second.args)
     return not is_same and (
-        bool(common_data(one, other)) or (one.name == other.name and _shares_unnamed_data(one, other))
+        bool(common_data(one, other)) or (one.name == other.name and _may_share_data_outside_named_volumes(one, other))
     )
 
 
-def _shares_unnamed_data(one: types.ServiceSpec, other: types.ServiceSpec) -> bool:
-    """Whether two specs of a service have the same directory of the host, or can have data only in anonymous volumes."""
+def _may_share_data_outside_named_volumes(one: types.ServiceSpec, other: types.ServiceSpec) -> bool:
+    """Whether two specs of a service write to the same host directory, or both can have data only in anonymous volumes."""
     return bool(writable_paths(one) & writable_paths(other)) or not (written_data(one) or written_data(other))
 
 

@@ -42,7 +42,7 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
         return []
     service = types.Service(id=stored.id, spec=spec, earlier_role=stored.earlier_role)
     ports = client_ports_of_service(snapshot, service)
-    if not (spec.routes or spec.ports or ports) or not _stops_all_tasks(snapshot, service):
+    if not (spec.routes or spec.ports or ports) or not _stops_all_tasks_unexpectedly(snapshot, service):
         return []
     path = path_with_inherited_data(snapshot, service)
     otherwise = f"it has data in an anonymous volume at {path}" if path else "its old task stops first"
@@ -76,10 +76,10 @@ def _replaces_serving_task(snapshot: Snapshot, service: types.Service, spec: typ
     )
 
 
-def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether an update stops all tasks of the service at once.
+def _stops_all_tasks_unexpectedly(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether an update stops all tasks of the service at once, although the user has not chosen stop-first.
 
-    False if the user has chosen stop-first, and so knows it. The other members of a quorum keep serving."""
+    False for a member of a cluster with `swarm.quorum`, because the other members keep serving."""
     spec, config = service.spec, effective_update_config(snapshot, service)
     is_chosen = spec.update.order and not (
         would_start_first(snapshot, service) and path_with_inherited_data(snapshot, service)

@@ -1,7 +1,8 @@
 """Separates one command's change of a service from the changes that other commands made after it. Pure.
 
-Each command and each requested release that changes a spec leaves an `Edit` on the service: who changed which settings.
-Automatic rollbacks leave no edit. An `TrackedChange` is one command's or one release's view of these edits.
+A *release* is one deployment of a stack. If a user's command or release changes a spec, it leaves an `Edit` on the
+service: who changed which settings. Automatic rollbacks leave no edit. A `TrackedChange` is one command's or one
+release's view of these edits.
 
 The change is *overtaken* if a later edit has changed one of its settings. It is *undone* if an automatic rollback has
 done that. Otherwise it is still in effect, even if other settings have changed. Rollbacks need to know that, and so do
@@ -55,10 +56,10 @@ class TrackedChange:
 
 
 def change_of_command(service: Service, version: int, revision_id: str = "") -> TrackedChange:
-    """The change that a command made, identified by the `version` and, if known, the `revision_id` that it gave the service.
+    """The change that a command made. `version` and, if known, `revision_id` are those that the command gave the service.
 
-    If the command changed no setting, this returns the previous command's change, unless a rollback had replaced that
-    revision."""
+    If the command changed no setting, this returns the change of the command before it. That change is empty if its
+    revision is not `revision_id`, as after a rollback."""
     own = _last_edit_before(service, version)
     if own is None or revision_id not in ("", own.revision_id):
         own = Edit()
@@ -67,7 +68,7 @@ def change_of_command(service: Service, version: int, revision_id: str = "") -> 
 
 
 def change_of_release(snapshot: Snapshot, release: Release, service: Service) -> TrackedChange:
-    """The change that a release made to the service. Those of earlier releases since the last success are included."""
+    """The change that a release made to the service, together with those of the releases since the last successful one."""
     earlier = (each for each in snapshot.releases.named(release.stack) if each.number < release.number)
     served = max((each.number for each in earlier if has_ever_served(each)), default=0)
     own = [edit for edit in service.edits if served < edit.release <= release.number]
@@ -83,11 +84,11 @@ def edits_by_commands_since(service: Service, index: int) -> list[Edit]:
 
 
 def settings_changed_after_first_edit(service: Service, served: ServiceSpec) -> set[str]:
-    """The task settings that later commands changed, if several commands contributed to one update.
+    """The task settings that the later commands changed, if several commands contributed to one update.
 
-    `served` is the last spec that ran successfully. Each setting that differs from it belongs to the edit that changed
-    it last. The settings of the earliest such edit are left out, and so are those of the last release's edit and of all
-    before it."""
+    `served` is the last spec that ran successfully. Only the settings that differ from it are examined, each with the
+    edit that changed it last. The first of these edits began the update, and the result has the settings of the others.
+    If some of these edits are releases, the newest of those is taken as the first."""
     differing = changed_in_tasks(served, service.spec)
     later: set[str] = set()
     for edit in reversed(service.edits):
@@ -106,8 +107,8 @@ def settings_changed_by(edits: Iterable[Edit]) -> set[str]:
 def settings_last_changed_by_others(snapshot: Snapshot, service: Service, user: str) -> set[str]:
     """The names of the settings whose last edit was not by `user`. A rollback by `user` keeps them.
 
-    The edits of the last release are left out if a command has superseded that release, because the rollback of that release
-    changes nothing."""
+    If a command has superseded the last release, the settings of that release are left out. A rollback of that release
+    changes nothing, so this rollback must undo them."""
     last = snapshot.releases.newest_with_service(service)
     abandoned = last.number if last and last.state == RELEASE_STATE_SUPERSEDED else None
     edits = {name: edit for edit in service.edits for name in edit.settings}
@@ -197,7 +198,7 @@ def forget_failed_edit_if_rolled_back(snapshot: Snapshot, service: Service, user
 
 
 def clear_failure_marks(service: Service, user: str) -> None:
-    """Clears the failure marks from the user's edits. Changes `service`, which must be a copy."""
+    """Forgets that any of the user's commands has failed (`Edit.failed_at`). Changes `service`, which must be a copy."""
     for edit in service.edits:
         if edit.user == user:
             edit.ClearField("failed_at")

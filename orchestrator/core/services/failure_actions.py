@@ -24,8 +24,9 @@ from orchestrator.core.store import Change, Snapshot, copy_of
 def apply_failure_action(
     snapshot: Snapshot, service: types.Service, reason: str, now: float, *, ids: IdSource, has_old_spec: bool
 ) -> types.Service:
-    """Returns a copy of the service that rolls back or is paused, as its failure action and its data allow.
+    """Returns a copy of the service whose failed update rolls back or is paused.
 
+    It rolls back if its failure action says so, and a return to the earlier version is possible and safe for its data.
     `has_old_spec` is true if the update changed the task spec, and not only the ports."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         return with_update_paused(snapshot, service, reason, now)
@@ -51,8 +52,8 @@ def undo_only_first_edit(
 ) -> list[Change]:
     """The changes that undo only the first command's edit, if a failed update contained the edits of several commands.
 
-    These changes replace the full rollback, whose result is `back`. The later edits may have caused the failure, so
-    they start a new update, which can fail in turn. Empty if the full rollback applies."""
+    `back` is the service after a full rollback, which the caller then does not commit. The later edits may have caused the
+    failure, so they start a new update, which can fail in turn. Empty if the caller should commit `back` after all."""
     if back.update_status.state != types.UPDATE_STATE_ROLLBACK_STARTED:
         return []
     if not (kept := settings_changed_after_first_edit(failed, back.spec)):

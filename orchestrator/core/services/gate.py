@@ -88,7 +88,9 @@ _CHECKS: Sequence[Callable[[Snapshot, ProposedServiceChange], None]] = (
 
 
 def admit(snapshot: Snapshot, proposal: ProposedServiceChange) -> AdmittedChanges:
-    """Checks a proposal, and returns its changes and warnings. Raises the error of the first check that refuses the change."""
+    """Runs all checks on a change of one service, and returns what to store and what to warn of.
+
+    Raises the error of the first check that refuses the change."""
     old, new = proposal.old, proposal.new
     if yielded := take_domains_from_clones(snapshot, new.spec):
         snapshot = snapshot.with_changes(yielded)
@@ -134,7 +136,7 @@ def _warnings_for_change(
     yield from checks.unknown_avoided_service_warnings(snapshot, new.spec, known=old.spec)
     yield from quorum_label_warnings(new.spec, old.spec)
     yield from _autoscale_warnings(snapshot, old, new)
-    yield from _new_database_replica_warnings(snapshot, old, new)
+    yield from _database_scale_up_warnings(snapshot, old, new)
     yield from missing_health_check_warnings(old.spec, new.spec)
     yield from singleton_warnings(new.spec, old.spec)
     if volume_mounts(new.spec.task) and not proposal.in_release:
@@ -153,7 +155,7 @@ def _warnings_for_change(
     yield from missing_volume_snapshot_warnings(snapshot, old, new.spec)
 
 
-def _new_database_replica_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+def _database_scale_up_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
     grows = bool(old.id) and most_replicas(new.spec) > most_replicas(old.spec)
     if grows and (names := exclusive_volumes(snapshot, new)) and quorum_of(new.spec) is None:
         yield (
@@ -171,7 +173,7 @@ def _autoscale_warnings(snapshot: Snapshot, old: Service, new: Service) -> Itera
     )
     if 0 < cpus <= spec.autoscale.nano_cpus:
         yield (
-            f'service "{spec.name}" never grows by CPU time, because a task gets at most {cpus / 1e9:g} CPUs; '
+            f'service "{spec.name}" never scales up on CPU use, because a task gets at most {cpus / 1e9:g} CPUs; '
             f"lower the target of {spec.autoscale.nano_cpus / 1e9:g}, which counts CPUs and not percent"
         )
     if is_autoscaled(old.spec) and is_autoscaled(spec) and old.spec.mode != spec.mode:

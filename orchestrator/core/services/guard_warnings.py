@@ -56,6 +56,7 @@ def login_without_console_warnings(snapshot: Snapshot, specs: Iterable[ServiceSp
 
 
 def trusted_subnet_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Iterator[str]:
+    """Warns of each `--proxy-trusted` subnet with addresses of the swarm, because containers could then pose as any client."""
     for subnet in trusted:
         if own := _describe_swarm_addresses_in(snapshot, subnet):
             yield (
@@ -78,7 +79,8 @@ def _spec_with_effective_routes(snapshot: Snapshot, before: Service, after: Serv
 def _lost_guard_warnings(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
     """Yields a warning for each kind of guard (`basic-auth`, `allow`, `login`) that routes lose.
 
-    Only Compose files and labels cause it, because they state whole routes. Flags remove only the guards that they name."""
+    Only changes by Compose files and labels get it, because there a guard may be left out by mistake. A command's flags
+    remove only the guards that they name."""
     if STACK_LABEL not in after.labels and not any(route.label for route in (*before.routes, *after.routes)):
         return
     routed = snapshot.services.with_domains(deciding_domains(before, after))
@@ -115,7 +117,7 @@ def _guard_bypass_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[st
     allowed = dict.fromkeys(subnet for route in open_routes(spec) for subnet in route.allow)
     for subnet in allowed:
         if own := _describe_swarm_addresses_in(snapshot, subnet):
-            yield f"allow={subnet} contains {own}, so containers of any network can pass it; name a smaller subnet"
+            yield f"allow={subnet} contains {own}, so it also lets in containers of any network; name a smaller subnet"
     if allowed:
         yield from trusted_subnet_warnings(snapshot, (snapshot.cluster or Cluster()).spec.proxy.trusted)
 

@@ -41,7 +41,7 @@ def take_domains_from_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Chan
 def save_routes_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     """Saves the routes of a service in the clones of its stack, when the service loses all its routes.
 
-    The clones need them, because they still have the service's data."""
+    The clones still have the service's data, so their routes must keep its `basic-auth`, `allow` and `login`."""
     changes = list[Change]()
     for stack in snapshot.table(kinds.STACK):
         if stack.copy.source == spec.labels.get(STACK_LABEL) and stack.copy.source and not stack.copy.rehearsal_id:
@@ -63,7 +63,7 @@ def check_clone_isolation(before: Snapshot, changes: Collection[Change]) -> None
         if (
             kind not in _CHECKED
             or new is None
-            or _specs_of_object(after, kind, new) == _specs_of_object(before, kind, old)
+            or _specs_to_check(after, kind, new) == _specs_to_check(before, kind, old)
         ):
             continue
         stack = find_owning_clone(after, new.spec.name) or stack_named(after, new.spec.labels.get(STACK_LABEL, ""))
@@ -71,7 +71,7 @@ def check_clone_isolation(before: Snapshot, changes: Collection[Change]) -> None
             continue
         lost = [
             each
-            for spec in _specs_of_object(after, kind, new)
+            for spec in _specs_to_check(after, kind, new)
             for each in _isolation_violations(after, stack, kind, spec)
         ]
         if lost:
@@ -81,7 +81,7 @@ def check_clone_isolation(before: Snapshot, changes: Collection[Change]) -> None
             )
 
 
-def _specs_of_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Any]:
+def _specs_to_check(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Any]:
     if obj is None:
         return []
     return list(snapshot.specs_of(obj)) if kind is kinds.SERVICE else [obj.spec]

@@ -1,4 +1,4 @@
-"""Warns if no node meets the constraints of a global service. That service has no pending task that could say so."""
+"""Warns if no node meets the constraints of a global service. It then gets no task whose status could say so."""
 
 from collections.abc import Iterator
 

@@ -3,8 +3,8 @@
 Each transaction is checked as a whole, under the API's write lock, so requests cannot race past the check. Only growth
 is refused. A team above its quota can still update and shrink its services, and failed updates roll back.
 
-Clones of stacks never block a release. *Previews*, the clones that run a branch, may use the quota that production
-leaves free. *Rehearsals*, the clones that try a release, have a separate allowance.
+Cloned stacks never keep a real stack from being deployed. *Previews*, the clones that run a branch, may use the quota that
+production leaves free. *Rehearsals*, the clones that try a deployment in advance, have a separate allowance.
 """
 
 import math
@@ -72,8 +72,8 @@ def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
             growth.subtract(_usage_of_service(before, old) if old else ())
             total.update(growth)
             found = (
-                *_missing_limit_obstacles(team.spec, new, growth),
-                *_exceeded_limits(after, team.spec, old or Service(), new),
+                *_obstacles_for_missing_resource_limits(team.spec, new, growth),
+                *_exceeded_pids_and_log_limits(after, team.spec, old or Service(), new),
             )
             problems += (describe_with_advice(team.spec, each) for each in found)
     for (team_id, use), growth in growths.items():
@@ -93,8 +93,8 @@ def predict_quota_obstacles(
 ) -> Iterator[Obstacle]:
     """Yields each quota or limit of the team that these services and files would exceed.
 
-    A request that lacks rights never reaches `check_quotas`, and can show all its problems at once with this. `files`
-    has the kind, name and size of each secret and config."""
+    A request that is refused for missing rights never reaches `check_quotas`. With this function, its error can name the
+    exceeded quotas too. `files` has the kind, name and size of each secret and config."""
     total, use = Counter[str](), _QuotaCategory.PRODUCTION
     for kind, name, size in files:
         replaced = snapshot.table(kind).by_name(name)
@@ -112,8 +112,8 @@ def predict_quota_obstacles(
         growth = _usage_of_service(snapshot, new)
         growth.subtract(_usage_of_service(snapshot, old) if old else ())
         total.update(growth)
-        yield from _missing_limit_obstacles(team, new, growth)
-        yield from _exceeded_limits(snapshot, team, old or Service(), new)
+        yield from _obstacles_for_missing_resource_limits(team, new, growth)
+        yield from _exceeded_pids_and_log_limits(snapshot, team, old or Service(), new)
     yield from _exceeded_quotas(snapshot, team, use, total, unstored=total)
 
 
@@ -155,7 +155,9 @@ def _usage_of_team(snapshot: Snapshot, team: TeamSpec, use: _QuotaCategory) -> C
     return used
 
 
-def _missing_limit_obstacles(team: TeamSpec, service: Service, growth: Counter[str]) -> Iterator[Obstacle]:
+def _obstacles_for_missing_resource_limits(
+    team: TeamSpec, service: Service, growth: Counter[str]
+) -> Iterator[Obstacle]:
     for field, measure in MEASURES.items():
         if getattr(team.quota, field) and growth[unlimited(field)] > 0:
             yield Obstacle(
@@ -164,10 +166,10 @@ def _missing_limit_obstacles(team: TeamSpec, service: Service, growth: Counter[s
             )
 
 
-def _exceeded_limits(snapshot: Snapshot, team: TeamSpec, old: Service, new: Service) -> Iterator[Obstacle]:
-    limits, had = limits_of(snapshot.cluster, team), _requested_limits(old.spec)
+def _exceeded_pids_and_log_limits(snapshot: Snapshot, team: TeamSpec, old: Service, new: Service) -> Iterator[Obstacle]:
+    limits, had = limits_of(snapshot.cluster, team), _requested_pids_and_log_limits(old.spec)
     for spec in snapshot.specs_of(new):
-        for field, asked in _requested_limits(spec).items():
+        for field, asked in _requested_pids_and_log_limits(spec).items():
             limit = getattr(limits, field)
             if limit and asked > max(limit, had[field]):
                 noun, flag, show = LIMITS[field]
@@ -179,7 +181,7 @@ def _exceeded_limits(snapshot: Snapshot, team: TeamSpec, old: Service, new: Serv
                 )
 
 
-def _requested_limits(spec: ServiceSpec) -> dict[str, int]:
+def _requested_pids_and_log_limits(spec: ServiceSpec) -> dict[str, int]:
     """The limits that the spec asks for, by the fields of `TeamLimits`."""
     return {"pids": spec.task.limits.pids, "log_bytes": file_limit(spec.task.log)}
 
@@ -189,7 +191,7 @@ def _exceeded_quotas(
 ) -> Iterator[Obstacle]:
     """Yields an obstacle for each quota that `growth` would exceed.
 
-    `unstored` is the part of `growth` that the snapshot lacks."""
+    `unstored` is the part of `growth` that `snapshot` does not contain yet, so it is added to the team's usage."""
     quota = quota_of(snapshot.cluster, team)
     grown = [field for field in MEASURES if getattr(quota, field) and growth[field] > 0]
     used = _usage_of_team(snapshot, team, use) if grown else Counter[str]()

@@ -23,9 +23,9 @@ def _link_declared_volumes(snapshot: Snapshot, container: types.ContainerSpec) -
 
 
 def check_volume_driver(mount: types.Mount, declared: types.VolumeSpec) -> None:
-    """Raises InvalidArgument if the mount names another plugin than the one that the managers store for the volume.
+    """Raises InvalidArgument if the mount names a volume plugin that differs from the one in the volume's stored spec.
 
-    The stored spec overrides a mount's options, but must not replace its plugin."""
+    The stored spec overrides the mount, so the task would otherwise get other storage than it asked for."""
     if mount.source == declared.name and plugin_of(mount.volume.spec) not in ("", plugin_of(declared)):
         raise InvalidArgument(
             f'volume "{declared.name}" is declared with the driver {declared.driver or DRIVER}, but mounted with '

@@ -1,8 +1,8 @@
 """Refuses several replicas with one local volume until the user says whether they share the files. Pure.
 
-`gate.admit` does not run this check, because only a user can answer. Rollbacks, cloned stacks and Docker's clients skip it.
-The check also needs the whole deployment, and the ports of its images. A service that already runs this way may stay as
-it is, but it may not get more replicas.
+The user says so with the label `swarm.database`. This is not among the checks of every change (`gate.admit`), because only
+a user can add that label. Rollbacks, cloned stacks and Docker's clients skip it. The check also needs the whole deployment,
+and the ports of its images. A service that already runs this way may stay as it is, but it may not get more replicas.
 """
 
 from collections.abc import Iterable, Iterator
@@ -29,7 +29,7 @@ def check_replica_volumes(before: Snapshot, after: Snapshot, names: Iterable[str
 
 
 def check_canary_volumes(snapshot: Snapshot, service: Service) -> None:
-    """Raises FailedPrecondition if a canary would share a volume with the only task of a possible database."""
+    """Raises FailedPrecondition if a canary would share a volume with the only task of a service that may be a database."""
     names = volumes_written_by_all_replicas(snapshot, service.spec) if most_replicas(service.spec) == 1 else []
     sharing = volume_sharing_of(snapshot, service) if names else None
     if sharing is VolumeSharing.EXCLUSIVE:
@@ -47,7 +47,8 @@ def check_canary_volumes(snapshot: Snapshot, service: Service) -> None:
 def snapshot_with_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Snapshot:
     """A snapshot for `check_replica_volumes` in which the services have these specs.
 
-    Their domains become placeholders and their ingress ports are cleared, because other services may still have them."""
+    Their domains become placeholders and their ingress ports are cleared, because other services may still have them, and
+    the store allows no duplicates."""
     changes: list[Change] = []
     for spec in map(deepcopy, specs):
         for number, route in enumerate(spec.routes):
@@ -79,7 +80,7 @@ def _shared_volume_errors(before: Snapshot, after: Snapshot, new: Service) -> It
     if volume_sharing_of(after, new) is VolumeSharing.EXCLUSIVE:
         yield (
             f'service "{spec.name}" is a database, and its {count} would write to the one volume {names[0]}, '
-            f"which has a primary node; {in_slots}, or if they may share the files, add the label {DATABASE_LABEL}=false"
+            f"which only one node can use; {in_slots}, or if they may share the files, add the label {DATABASE_LABEL}=false"
         )
     else:
         yield (

@@ -44,9 +44,9 @@ def roll_back_service(
 ) -> AdmittedChanges:
     """Restores the task spec of revision `number`. If that is 0, it restores the last successful one before the current.
 
-    A canary always ends. Without a number, a service with a canary gets no other change, and a rollback that is under
-    way continues unchanged. With `toggles`, the service returns to the previous revision even if that was rolled back,
-    as in Docker.
+    Any rollback ends the service's canary. Without a number, that is all it does to a service with a canary. Without a
+    number, it also leaves a requested rollback that is under way as it is. With `toggles`, the service returns to the
+    previous revision even if that was rolled back, as in Docker.
 
     `spec_after_rollback` says which other settings are restored. Raises FailedPrecondition, Conflict, NotFound."""
     check_updatable(service, version or service.meta.version)
@@ -55,7 +55,9 @@ def roll_back_service(
         changed.ClearField("canary")
         return AdmittedChanges([Update(changed)])
     if not number and _is_further_rollback_needless(snapshot, service):
-        return AdmittedChanges([], [f"service {service.spec.name} went back already; --to chooses an earlier revision"])
+        return AdmittedChanges(
+            [], [f"service {service.spec.name} went back already, so nothing changes; --to chooses an earlier revision"]
+        )
     is_rolling_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED
     if not number and is_rolling_back and not is_automatic_rollback(service):
         return AdmittedChanges(
@@ -112,7 +114,7 @@ def restore_previous_spec(
 def undo_failed_command(
     snapshot: Snapshot, service: types_pb2.Service, user: str, now: float, *, ids: IdSource
 ) -> AdmittedChanges | None:
-    """Undoes only what the user's failed command has changed. This is the second half of `update || rollback`.
+    """Undoes only what the user's failed command has changed. Scripts rely on this in `update || rollback`.
 
     Returns None if the caller must use `roll_back_service` instead. Raises FailedPrecondition, Conflict, NotFound."""
     if (failed := recent_failed_edit(service, user, now)) is None:
@@ -171,7 +173,9 @@ def _why_nothing_to_undo(snapshot: Snapshot, own: TrackedChange, failed: types_p
 
 
 def _check_not_one_way(snapshot: Snapshot, service: types_pb2.Service, previous: types_pb2.ServiceRevision) -> None:
-    """Raises FailedPrecondition if a release since `previous` was approved as one-way: older versions fail on its data."""
+    """Raises FailedPrecondition if a deployment since `previous` was approved as *one-way*.
+
+    That approval means that older versions are known to fail on the data that the deployment leaves."""
     if one_way := snapshot.releases.irreversible_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(
             f'service "{service.spec.name}" failed with its previous version on the data of release {one_way.number}, '
@@ -261,8 +265,8 @@ def _why_no_previous_revision(snapshot: Snapshot, service: types_pb2.Service) ->
 def _is_further_rollback_needless(snapshot: Snapshot, service: types_pb2.Service) -> bool:
     """Whether the service was rolled back already, by the swarm's default failure action or with its stack.
 
-    `deploy || service rollback` then has nothing left to do. False if the service's own `failure_action: rollback` did
-    it, because scripts expect a further rollback to be an error then."""
+    In a script with `deploy || service rollback`, the second command then has nothing left to do. False if the service's
+    own `failure_action: rollback` did it, because scripts expect a further rollback to be an error then."""
     if is_paused(service):
         return False
     has_asked = service.spec.update.failure_action == types_pb2.FAILURE_ACTION_ROLLBACK

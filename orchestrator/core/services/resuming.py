@@ -1,4 +1,8 @@
-"""Lets the updates in a restored swarm continue when that swarm is no longer isolated from the original. Pure."""
+"""Lets the updates in a restored swarm continue when that swarm is no longer isolated from the original. Pure.
+
+A swarm that was restored from a backup can be *isolated*, so that it does not disturb the original, which may still
+run.
+"""
 
 from swarm.rules.restores import is_isolated
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Cluster

@@ -1,4 +1,7 @@
-"""Makes and compares the revisions of a service."""
+"""Makes and compares the revisions of a service.
+
+A *revision* is a numbered version of a service's spec. A service gets a new one whenever its task spec changes.
+"""
 
 from copy import deepcopy
 

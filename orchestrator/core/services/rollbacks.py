@@ -5,7 +5,7 @@ since then stay, like all other settings.
 
 A rollback never removes or changes a guard (`basic-auth`, `allow`), even if it came with the update. It can bring a
 guard back, and then takes the newest version of its secret, so that a removed user stays removed. A rollback also never
-takes a service out of its quorum.
+removes the label `swarm.quorum`.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -64,7 +64,8 @@ def spec_after_rollback(
 def spec_after_full_rollback(snapshot: Snapshot, service: Service, before: ServiceSpec) -> tuple[ServiceSpec, str]:
     """Returns the spec after a rollback of all settings to `before`, and the reason if its routes cannot be restored.
 
-    The caller must commit the changes of `gate.admit`."""
+    The result may take paths for which other services only refuse requests. The caller must commit the changes of
+    `gate.admit`, which remove those routes."""
     restored = deepcopy(before)
     keep_quorum(restored, service.spec)
     routes = list(_restored_routes(snapshot, service, before, service.spec))
@@ -76,9 +77,9 @@ def spec_after_full_rollback(snapshot: Snapshot, service: Service, before: Servi
 
 
 def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.ValueType:
-    """The service's update order while its whole stack rolls back, and otherwise UNSPECIFIED.
+    """The service's own update order (start-first or stop-first) while its whole stack rolls back. Otherwise UNSPECIFIED.
 
-    The service itself may be healthy, and must not go down because another service has failed."""
+    The service itself may be healthy, so it must not go down just because another service of the stack has failed."""
     release = snapshot.releases.newest_with_service(service)
     if release is not None and release.restores and release.state in (RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING):
         return service.spec.update.order
@@ -97,7 +98,7 @@ def _restored_routes(snapshot: Snapshot, service: Service, old: ServiceSpec, new
     before = {prefix: route for prefix, route in before.items() if not (is_closed(route) and prefix in others)}
     last = _newest_route_by_prefix(snapshot, service)
     table = table_with(service.spec, services_with_routes(snapshot))
-    earlier_ports = _earlier_ports(before, updated)
+    earlier_ports = _old_port_by_new_port(before, updated)
     for prefix in {**now, **before}:
         current, route = now.get(prefix), before.get(prefix)
         if _was_route_changed_after_update(updated.get(prefix), current):
@@ -123,7 +124,7 @@ def _newest_route_by_prefix(snapshot: Snapshot, service: Service) -> dict[Prefix
     return {prefix_of(route): route for revision in revisions for route in revision.spec.routes}
 
 
-def _earlier_ports(before: Mapping[Prefix, Route], updated: Mapping[Prefix, Route]) -> dict[int, int]:
+def _old_port_by_new_port(before: Mapping[Prefix, Route], updated: Mapping[Prefix, Route]) -> dict[int, int]:
     """For each port that a route leads to after the update, the port that it led to before."""
     return {
         updated[prefix].port: route.port

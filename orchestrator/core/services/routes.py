@@ -1,4 +1,7 @@
-"""Checks the routes of a service against the rest of the swarm: other services, secrets, and ports 80 and 443."""
+"""Checks the routes of a service against the rest of the swarm: other services, secrets, and ports 80 and 443.
+
+A *route* sends the requests for a domain and a path prefix from the swarm's proxy to a service.
+"""
 
 from collections.abc import Container
 

@@ -11,7 +11,7 @@ from orchestrator.core.store import Snapshot, kinds
 def check_new_secret_variables(snapshot: Snapshot, spec: ServiceSpec, before: ServiceSpec) -> None:
     """Raises InvalidArgument if a secret is no valid value for its variable.
 
-    Only the variables that `before` lacks, or has from another version of their secret, are checked."""
+    Only new variables are checked, and those whose secret has another version than in `before`."""
     known = _secret_variables_of(before)
     for variable in _secret_variables_of(spec):
         if variable not in known:

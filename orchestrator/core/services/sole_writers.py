@@ -33,7 +33,7 @@ MIN_MANAGERS = 3
 def is_sole_writer(snapshot: Snapshot, service: Service) -> bool:
     """Whether only one task of the service or its sidecars may write to its shared storage, such as a database on NFS.
 
-    False if a local volume keeps the tasks on their node anyway."""
+    False if a local volume keeps the tasks on one node, because no task can then start on a second node."""
     pod = _main_service_and_sidecars(snapshot, service)
     main = pod[0].spec
     if mode_name(main).startswith("global") or main.task.HasField("one_off"):
@@ -57,7 +57,7 @@ def never_overlaps_tasks(snapshot: Snapshot, service: Service) -> bool:
 def needs_lease(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's tasks need a lease, so that a node that loses the managers stops them.
 
-    If so, new tasks get a lease, and the tasks that have one keep it."""
+    New tasks get a lease only while this is true, and running tasks keep theirs only as long."""
     managers = sum(node.spec.desired_role != NODE_ROLE_WORKER for node in snapshot.nodes.managers())
     if is_singleton(service.spec):
         return True
@@ -88,13 +88,16 @@ def ignored_start_first_warnings(snapshot: Snapshot, old: Service, new: Service)
 
 
 def unlabelled_shared_writer_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
-    """Asks for the label `swarm.database` if a possible database begins to have one replica on shared storage."""
+    """Asks for the label `swarm.database` if a service's only replica begins to write to a volume that several nodes reach.
+
+    Without the label, nothing shows whether two of its tasks may write there at once."""
     storage = _shared_volume_of_single_replica(snapshot, new)
     is_news = storage and storage != _shared_volume_of_single_replica(snapshot, old)
     if is_news and role_of(snapshot, new).is_undeclared and not never_overlaps_tasks(snapshot, new):
         yield (
-            f"service {new.spec.name} writes to the shared volume {storage}, and a host that is cut off keeps its task running "
-            f"beside the next one; if only one may write, give it the label {DATABASE_LABEL}=true, and otherwise false"
+            f"service {new.spec.name} writes to the shared volume {storage}, and if its host is cut off, "
+            "the old task keeps running beside the new one; "
+            f"if only one may write, give it the label {DATABASE_LABEL}=true, and otherwise false"
         )
 
 

@@ -122,8 +122,8 @@ def _revision_with_same_tasks(
 def _revision_numbers_to_skip(snapshot: Snapshot, service: Service, back: ServiceRevision) -> list[int]:
     """The numbers of the revisions that further rollbacks must skip, once the service returns to the revision `back`.
 
-    These are the successful revisions after `back`, and those in `Service.rolled_back_revisions` already. If `back` is
-    a new revision, the stored one that differs from it only by a restart takes its place."""
+    These are the successful revisions after `back`, and those in `Service.rolled_back_revisions` already. If `back` is not
+    stored yet, "after" refers to the newest stored revision that differs from it only by a restart."""
     alike = (each for each in snapshot.revisions.of_service(service.id) if not changed_in_tasks(each.spec, back.spec))
     origin = snapshot.revisions.get(back.id) or _newest_revision(alike)
     first = origin.number + 1 if origin else snapshot.revisions[service.revision_id].number

@@ -71,11 +71,11 @@ def effective_failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> typ
 
 
 def default_update_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
-    """Whether the service's updates, rollbacks and moves start the new task first or stop the old one first, by default.
+    """The order (start-first or stop-first) of the service's updates, rollbacks and moves, where they set none.
 
-    If the result is unspecified, updates stop first, but rebalancing and the shutdown of a host start first. A service
-    without a stack or a route gets that result instead of stop-first. The managers cannot see its clients, so it may
-    serve requests although it looks like a worker."""
+    If the result is unspecified, updates stop first, but rebalancing and the shutdown of a host start first. A service with
+    neither a stack nor a route gets unspecified instead of stop-first. The managers cannot see its clients, so it may serve
+    requests although it looks like a background worker."""
     spec = service.spec
     if forms_quorum(snapshot, service):
         return types.UPDATE_ORDER_STOP_FIRST  # two tasks of a slot would claim to be the same member
@@ -103,7 +103,9 @@ def effective_update_config(snapshot: Snapshot, service: types.Service) -> types
 
 
 def would_start_first(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the service's updates start the new task first, as long as no task has written to an anonymous volume."""
+    """Whether the service's updates start the new task first, if data in anonymous volumes is ignored.
+
+    Such data forces stop-first, because the new task inherits it."""
     order = service.spec.update.order or default_update_order(snapshot, service)
     is_allowed = not (is_singleton(service.spec) or always_stops_first(snapshot, service))
     return order == types.UPDATE_ORDER_START_FIRST and is_allowed
@@ -207,7 +209,7 @@ def active_update_config(service: Service) -> UpdateConfig:
 def parallelism_advice(snapshot: Snapshot, service: Service, count: int) -> str:
     """Advice with the command that sets only the parallelism of the current update or rollback.
 
-    The command has `--detach`, because replicas are missing and it would wait for them."""
+    The command has `--detach`, because this advice is given while replicas are missing, and the command would wait for them."""
     spec = service.spec
     is_unpinned = not spec.task.container.image_digest  # a digest would begin another update
     if follows_rollback_settings(service):
@@ -227,7 +229,7 @@ def monitor_period(config: UpdateConfig) -> float:
 
 
 def is_urgent_rollback(service: Service) -> bool:
-    """Whether a rollback is under way while most requests fail."""
+    """Whether a rollback is under way that hurries, because most requests fail."""
     return service.update_status.hurries and service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED
 
 

@@ -2,6 +2,8 @@
 
 `agent.tasks.data` takes the volume snapshots that a failed update restores, and reports what the new version did to the
 files. `agent.tasks.snapshots` takes those that only a user can restore.
+
+A *volume snapshot* saves the files of a volume on its node. A *release* is one deployment of a stack.
 """
 
 import re
@@ -35,7 +37,7 @@ class DataSettings:
         self._has_data = self._role is not None and has_data(snapshot, service)
 
     def add_settings_to(self, new: types.Task) -> types.Task:
-        """Gives a new task its host name, its start timeout, and orders for a volume snapshot. Changes and returns `new`."""
+        """Sets a new task's host name and start timeout, and whether it takes a volume snapshot. Changes and returns `new`."""
         snapshot, service, role = self._snapshot, self._service, self._role
         if role is None:
             return new
@@ -46,7 +48,7 @@ class DataSettings:
         if service.keeps_hostnames and written_volumes(spec) and not partner_of(spec.task):
             key = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")  # so a clone has the same
             new.hostname = f"{re.sub('[^a-z0-9]', '-', key.lower())[:40]}-slot{new.slot or new.node_id[:8]}"
-        slot = _tasks_showing_data_state(service, new, snapshot.tasks.in_slot(service.id, slot_key(new)))
+        slot = _tasks_that_determine_data_version(service, new, snapshot.tasks.in_slot(service.id, slot_key(new)))
         ready = next(
             (task for task in reversed(slot) if databases.was_task_ready(task, _spec_of(snapshot, task))), None
         )
@@ -81,10 +83,13 @@ class DataSettings:
             new.expected.has_deadline = True
 
 
-def _tasks_showing_data_state(service: types.Service, new: types.Task, slot: Sequence[types.Task]) -> list[types.Task]:
-    """The slot's tasks that show the state of its data.
+def _tasks_that_determine_data_version(
+    service: types.Service, new: types.Task, slot: Sequence[types.Task]
+) -> list[types.Task]:
+    """The slot's tasks that tell which version has used its data last.
 
-    A task that ended while an older one kept running is left out, unless `new` is a retry of that task."""
+    A task that ended while an older one kept running is left out, because the older one wrote later. It stays if `new`
+    is a retry of it."""
     began = seconds_of(service.update_status.started_at)
     retried = {
         task.id for task in slot if task.revision_id == new.revision_id and seconds_of(task.meta.created_at) >= began
@@ -95,7 +100,7 @@ def _tasks_showing_data_state(service: types.Service, new: types.Task, slot: Seq
 def _has_other_volume_writers(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether other tasks write to one of the service's named volumes.
 
-    A volume snapshot could then never be restored."""
+    A volume snapshot could then never be restored, because that would undo their writes too."""
     names = {name for name in written_volumes(service.spec) if ".Task.Slot" not in name}
     others = (each for name in names for each in snapshot.services.may_mount(name) if each.id != service.id)
     return bool(names) and (
@@ -112,7 +117,7 @@ def _plan_data_upgrade(
 ) -> types.DataUpgrade:
     """Decides whether a new task takes a volume snapshot before it starts, and whether a failure restores that snapshot.
 
-    Retries take no volume snapshots, which would displace the good one."""
+    A retry takes no new volume snapshot, because that would displace the one from before the first attempt."""
     for task in reversed(attempts):
         is_repeated = task.revision_id == new.revision_id and task.status.data == types.DATA_OUTCOME_UNCHANGED
         if is_repeated or databases.may_have_changed_data(task):
@@ -133,7 +138,7 @@ def _gets_volume_snapshot_of_release(
 ) -> bool:
     """Whether the service's volumes get the volume snapshot that is taken once for all tasks of the release.
 
-    Rollbacks and retries take none, because it would displace the good one."""
+    Rollbacks and retries take none, because it would displace the one from before the new version."""
     is_retry = any(task.revision_id == new.revision_id and databases.may_have_changed_data(task) for task in attempts)
     is_return = is_rollback(service) and new.revision_id == service.revision_id
     return not (

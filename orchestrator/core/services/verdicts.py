@@ -1,12 +1,12 @@
 """Decides whether an update has failed, and whether a revision has run successfully. Pure.
 
-The controllers, the progress of commands, releases and findings all ask here. The answers come from states, causes and
-times.
+All code that needs to know that asks here. The answers come from states, causes and times, never from messages. A *release*
+is one deployment of a stack.
 
-* A task *fails its update* if it exits before it runs or within the monitor period, if its responses are errors
-  (`judging`), or if it stays unready for its start timeout. A later crash fails the update too, until the update and
-  its release have ended. That does not hold for a rollback, which has nothing better to return to, or for a canary,
-  which may run for days.
+* A task *fails its update* if it exits before it runs or within the monitor period, if the proxies report that its
+  responses are errors, or if it stays unready for its start timeout. A later crash fails the update too, until the
+  update and its release have ended. A later crash does not fail a rollback, which has nothing better to return to, or
+  a canary, which may run for days.
 * A *transient failure*, such as an image that no node delivered, is retried. It fails the update only after the start
   timeout.
 * A revision *has served* if it has run successfully, so that a rollback may return to it. That is decided when another
@@ -169,7 +169,7 @@ def _why_not_restarted(task: types.Task, policy: types.RestartPolicy) -> str:
 def is_stuck_in_paused_update(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the update is paused, and some tasks are still old or do not work.
 
-    Restarts can complete a paused update, and the result is then False."""
+    False if restarts have meanwhile given every slot a working task of the new revision."""
     tasks = filter(is_wanted, snapshot.tasks.of_service(service.id))
     return is_paused(service) and not all(
         task.revision_id == service.revision_id and _is_task_working(service, task) for task in tasks
@@ -194,7 +194,11 @@ def _task_name_of(task: types.Task) -> str:
 
 def last_successful_revision_id(snapshot: Snapshot, service: types.Service) -> str:
     """The id of the current revision if it has run successfully, else of the previous one. Empty if there is none."""
-    return service.revision_id if _is_valid_rollback_target(snapshot, service) else service.previous_revision_id
+    return (
+        service.revision_id
+        if _should_rollback_return_to_current_revision(snapshot, service)
+        else service.previous_revision_id
+    )
 
 
 def successful_revisions_with(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
@@ -208,8 +212,9 @@ def successful_revisions_with(snapshot: Snapshot, service: types.Service, revisi
 def success_by_revision(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
     """Whether each revision has run successfully, by its id.
 
-    The canary is left out, and so are the revisions before the first known success. A revision whose update has paused is no
-    success, even if a later rollback must return to it for the sake of its data."""
+    The canary's revision is left out. So are the revisions before the first known success, because their outcome is
+    unknown. A revision whose update has paused is no success, even if a later rollback must return to it for the sake of
+    its data."""
     has_begun = any(map(has_run, snapshot.tasks.of_service(service.id)))
     last = (
         service.previous_revision_id
@@ -233,7 +238,7 @@ def crashing_release(snapshot: Snapshot, service: types.Service) -> Release | No
     return None
 
 
-def _is_valid_rollback_target(snapshot: Snapshot, service: types.Service) -> bool:
+def _should_rollback_return_to_current_revision(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether a later rollback should return to the current revision, and not to the one before it.
 
     It should if the revision has run successfully, or if it may have converted the service's data."""

@@ -1,7 +1,7 @@
 """The last check before a task gets a node: would it find the current contents of all its volumes there?
 
 *Contents* are one set of a volume's files: a node's own volume, a copy, or a backup. Every way of choosing a node
-passes this check, so no task starts with outdated contents, or with none if some are known.
+passes this check, so no task starts with outdated files, or with an empty volume while its files exist elsewhere.
 """
 
 from swarm.specs.storage.volumes import has_primary, plugin_of
@@ -26,7 +26,7 @@ from orchestrator.core.volumes.waits import status_for_conflict, status_for_slot
 
 
 def why_node_lacks_task_data(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
-    """The status of a task that would find missing, outdated or foreign data on this node. None if it may start."""
+    """The status of a task that would find no data, outdated data or another replica's on this node. None if it may start."""
     if is_on_standby(snapshot.cluster) and (target := _target_on_file_server(snapshot, spec)):
         return Waiting(f"the original swarm may still use the file server mounted at {target}, and {ON_STANDBY}")
     directories = list(directories_pinning_task(snapshot, task))

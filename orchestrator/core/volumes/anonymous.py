@@ -4,10 +4,10 @@ Each task's status names all anonymous volumes of its slot. So the *holder*, the
 last, tells which they are. They are on its node, unless they were moved since. A slot that starts elsewhere gets
 volumes with other names, and the old ones stay.
 
-There are two exceptions, and neither applies to a database. A new image does not inherit a volume that tasks wrote only
-while they started. *Interchangeable* replicas, which have no identity of their own, inherit nothing and start empty. A
-volume that no task inherits is *set aside* (`discarding`): it stays unused for a while, so that a rollback can restore
-it.
+The next task inherits all these volumes, with two exceptions, neither of which applies to a database. A new image does not
+inherit a volume that tasks wrote only while they started. *Interchangeable* replicas, which have no identity of their own,
+inherit nothing and start empty. A volume that no task inherits is *set aside* (`discarding`): it stays unused for a while,
+so that a rollback can restore it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -88,17 +88,17 @@ def has_used_volumes(task: Task) -> bool:
 def are_replicas_interchangeable(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's replicas have no identity of their own, so that new ones may start with empty anonymous volumes.
 
-    For a sidecar, the replicas of its main service decide. A database inherits its volumes whatever the result is."""
+    For a sidecar, the replicas of its main service decide. A database inherits its volumes even if this is true."""
     return has_interchangeable_replicas((main_service_of(snapshot, service.id) or service).spec)
 
 
 def is_database_task(service: Service, task: Task) -> bool:
-    """Whether the task runs a database. Unlike `role_of`, this also uses the role that the task was created with."""
+    """Whether the task runs a database, judged by the service's spec, the task's ports, and the role it was created with."""
     return runs_database(task, service.spec, seen_ports(task))
 
 
 def _is_always_inherited(service: Service, task: Task, volume: AnonymousVolume) -> bool:
-    """Whether the slot's next task inherits the volume whatever its image: it has lasting data, or belongs to a database."""
+    """Whether the slot's next task inherits the volume whatever its image: it holds real data, or belongs to a database."""
     return volume.writes == AnonymousVolume.WRITES_UNSPECIFIED or is_database_task(service, task)
 
 
@@ -179,7 +179,7 @@ def anonymous_volumes_inherited_by(snapshot: Snapshot, task: Task) -> list[Inher
 def anonymous_volumes_pinning_service(snapshot: Snapshot, service: Service) -> Iterator[InheritedVolume]:
     """The anonymous volumes that keep the service's slots on their nodes.
 
-    The result has only volumes that a node reports, and none of the service's sidecars."""
+    Volumes that no node reports are left out, and so are the volumes of the service's sidecars."""
     for key, _ in snapshot.tasks.slots(service.id) if has_anonymous_data(snapshot, service) else ():
         yield from (
             each
@@ -230,8 +230,8 @@ def _volumes_restored_by_rollback(
 ) -> list[InheritedVolume]:
     """The unused anonymous volumes (`Node.set_aside`) that a rollback gives back to the last of a slot's `tasks`.
 
-    These are the last volumes of the revision to which the rollback returns, or of the removed service that the
-    rollback has created again."""
+    For each path, that is the newest volume of the revision to which the rollback returns. If the rollback has created a
+    removed service again, it is the newest volume of the removed service."""
     task = tasks[-1]
     is_recreated = is_first and bool(service.predecessor_id)
     has_returned = len(tasks) > 1 and tasks[-2].revision_id != task.revision_id
@@ -280,8 +280,8 @@ def volume_names_not_inherited(snapshot: Snapshot, service: Service) -> Iterator
 def unneeded_volume_names(snapshot: Snapshot, node: Node, names: Iterable[str]) -> set[str]:
     """The anonymous volumes among `names` that the node will delete, now or after a while, or whose service is removed.
 
-    A drain does not move them, and `discarding` removes their `Volume` objects. Both use this function, or each would
-    undo the other's work."""
+    A drain does not move them, and `discarding` removes their `Volume` objects. Both must agree on these volumes, or a
+    drain would create the objects again and again."""
     listed = {*node.discarded, *(each.volume.name for each in node.set_aside)}
     removed = {*node.removed_services, *(service.id for service in snapshot.services.being_removed())}
     owners = {name: owner.service_id for name in names if (owner := owner_of_anonymous(name))}

@@ -15,7 +15,9 @@ from orchestrator.core.volumes.anonymous import may_leave_anonymous_data
 
 
 def why_waits_for_last_write(snapshot: Snapshot, task: Task) -> Waiting | None:
-    """The status of a task that must wait, because its old task is stopping and may still report data. Otherwise None."""
+    """The status of a task that waits for its slot's old task to stop, or None.
+
+    It waits if the old task may still write to an anonymous volume that this one inherits."""
     for old in (
         () if task.desired_state != TASK_STATE_RUNNING else snapshot.tasks.in_slot(task.service_id, slot_key(task))
     ):

@@ -5,10 +5,12 @@ a node that the constraints of all allow, and the others follow it.
 
 The replicas of an application are linked to each other in the same way (`replicas`).
 
-A shared volume is a *link* between services. Some links are only a preference, and do not extend to further services:
-caches, and the volumes of global services, of services that ask to spread, and of databases with several replicas.
-Services of one stack whose volumes have copies also prefer one node, so that these volumes fail over to one moment
-(`sets`).
+A shared volume is a *link* between services. Some links only make a node preferable, and do not extend to further services:
+caches (volumes whose tasks may start empty), and the volumes of global services, of services that ask to spread, and of
+databases with several replicas. Services of one stack whose volumes have copies also prefer one node, so that these volumes
+are copied at one moment, and still match after a failover (`sets`).
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
 
 from collections import Counter, defaultdict
@@ -44,7 +46,7 @@ from orchestrator.core.volumes.slots import local_volume_names
 
 
 class ServicePlacement(NamedTuple):
-    """Where a set of services runs: the revisions whose tasks show their nodes, or else the node with their data."""
+    """Where a set of services runs: on the nodes with tasks of `revisions`, or on `last_node` if none runs."""
 
     ids: frozenset[str] = frozenset()
     revisions: frozenset[str] = frozenset()  # those that mount the volumes; tasks of earlier ones may be anywhere
@@ -158,7 +160,7 @@ class _SharingGroup:
     def find_placement(self, without: Collection[str] = (), without_volumes: Collection[str] = ()) -> ServicePlacement:
         """Where the group's services run, except those whose ids are in `without`.
 
-        Revisions that mount none of the group's volumes besides `without_volumes` are ignored too."""
+        A revision is ignored too if all the group's volumes that it mounts are in `without_volumes`."""
         dropped = {id_ for each in self._facts_of_members(without) for id_, _, _ in each.revisions}
         named = set(without_volumes)
         dropped |= {id_ for name in named for id_, names in self._revisions_by_volume.get(name, ()) if names <= named}
@@ -177,6 +179,7 @@ class _SharingGroup:
         )
 
     def first_primary_node_id(self, without: Collection[str]) -> str:
+        """The lowest id among the primary nodes of the group's volumes, ignoring the services in `without`. Empty if none."""
         return min(
             self._primary_node_counts
             - Counter(one for each in self._facts_of_members(without) for one in each.primary_node_ids),
@@ -230,7 +233,7 @@ class _SharingGroup:
 
 
 class _MountIndex:
-    """An index of the services that mount each volume, including those that pending releases of `stacks` will create."""
+    """An index of the services that mount each volume, including those that deployments of `stacks` are about to create."""
 
     def __init__(self, snapshot: Snapshot, stacks: Iterable[str] = ()) -> None:
         self._snapshot = snapshot
@@ -344,7 +347,7 @@ def groups_sharing_volumes(snapshot: Snapshot, services: Iterable[Service]) -> I
 
 
 def _services_to_be_created(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
-    """Stand-ins for the services that releases are about to create. A large release takes several transactions."""
+    """Stand-ins for the services that deployments are about to create. A large one takes several transactions."""
     for release in (each for stack in stacks for each in snapshot.releases.named(stack)):
         if release.state != RELEASE_STATE_PENDING:
             continue

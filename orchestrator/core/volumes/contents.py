@@ -11,6 +11,8 @@ alone only keeps new tasks from starting, because another swarm may have written
 Any node can report anything. So if a node to which the managers assigned the volume has data, they ignore the reports
 of unassigned nodes (`untrusted_node_ids`). Otherwise they trust all reports: a standalone container may have filled the
 volume, and a task must not start empty then.
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
 
 from collections import defaultdict
@@ -114,8 +116,8 @@ def nodes_never_given_volume(snapshot: Snapshot, name: str) -> set[str]:
 def untrusted_node_ids(snapshot: Snapshot, name: str) -> set[str]:
     """The ids of the nodes whose reports of the volume the managers do not trust.
 
-    These are the nodes to which the managers never assigned the volume. The result is empty unless an assigned node has
-    files in the volume, or has a task that mounts it."""
+    These are the nodes to which the managers never assigned the volume, provided that an assigned node has files in the
+    volume or a task that mounts it. Otherwise all nodes are trusted."""
     ids = nodes_never_given_volume(snapshot, name)
     given = _contents_except_on_nodes(snapshot, name, without=ids) if ids else ()
     return (
@@ -147,7 +149,9 @@ _REPORTS: WeakKeyDictionary[NodeTable, dict[str, dict[str, _VolumeReports]]] = (
 
 
 def contents_reported_by(node: Node, name: str) -> Iterator[VolumeContents]:
-    """The node's own volume of this name, and its copy. A truncated report may lack their versions."""
+    """The node's own volume of this name, and its copy of that volume, as far as it reports them.
+
+    If the node's report was cut to its size limit, they may lack their version histories."""
     description = node.description
     reports = _VolumeReports(
         [each for each in description.used_volumes if each.name == name],
@@ -221,9 +225,10 @@ def sort_newest_first(found: Sequence[VolumeContents]) -> list[VolumeContents]:
 
 
 def terms_of(found: Sequence[VolumeContents]) -> list[Term]:
-    """The terms of these versions of a volume's files, and of the versions that replaced them.
+    """The `Term` of each of these contents, and that of the contents that replaced it.
 
-    A `Term` identifies one decision about which files are the volume. Choosing one version supersedes all these terms."""
+    A term identifies one decision, such as a failover, about which files are the volume. The caller marks these terms
+    as superseded when it chooses other files."""
     return [term for each in found for term in (each.contents.version.term, each.contents.successor.term)]
 
 

@@ -4,6 +4,8 @@ A copy should survive the failure that takes its volume's primary node down. So 
 if possible. They should also be able to run the tasks that use the volume. The volumes of a *copy set*, which are
 copied at one moment and fail over together, get their copies on the same nodes. A node keeps its copy until enough
 others have complete ones.
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
 
 from collections.abc import Collection, Sequence
@@ -132,7 +134,7 @@ class _CopyNodeChooser:
             )
         )
         good = good[: self._wanted]
-        if good and self._has_better_alternative(good[-1]):
+        if good and self._should_copy_go_to_another_node(good[-1]):
             good.pop()
         return [node.id for node in good]
 
@@ -155,7 +157,7 @@ class _CopyNodeChooser:
         """Whether the node is up, but cannot run the volume's tasks."""
         return copy_node_awaited_until(node) == float("inf") and not can_run_tasks(node, self._demands)
 
-    def _has_better_alternative(self, node: Node) -> bool:
+    def _should_copy_go_to_another_node(self, node: Node) -> bool:
         """Whether another node should get this node's copy.
 
         It should if only the other node can run the volume's tasks, or only it has the volumes that fail over with this
@@ -209,7 +211,8 @@ def demands_of_volume_users(snapshot: Snapshot, volume: Volume) -> Sequence[Node
 def demand_on_copy_node(snapshot: Snapshot, service: Service) -> NodeRequirements:
     """What the service's tasks need from a node that holds a copy.
 
-    Keys and plugins are left out: a node lacks those for a moment after it starts, which must not move its copies."""
+    Network encryption keys and plugins are left out: a node lacks those for a moment after it starts, which must not move
+    its copies."""
     return replace(all_node_requirements(snapshot, service.id, service.spec.task), key=None, plugins=())
 
 

@@ -1,8 +1,8 @@
 """Says for each volume with files on a node whether a drain moves it, or why it stays.
 
 The search starts from the volumes that the node reports, so it also finds those that nothing uses. The answer does not
-depend on whether the node is drained, or up. Caches, volumes without files, and volumes with options or a plugin are
-left out.
+depend on whether the node is drained, or up. Left out are volumes without files, volumes with options or a plugin, and
+caches, whose tasks may start empty.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -93,7 +93,7 @@ def groups_with_stay_causes(
 ) -> Iterator[tuple[MoveGroup, list[Cause]]]:
     """Sorts these volumes into groups that move together, and says for each volume why it stays (or `MOVES`).
 
-    A group needs a target node only if all its volumes have `MOVES`."""
+    If one volume of a group must stay, all do."""
     reported = {used.name: used for used in node.description.used_volumes}
     for group in move_groups_of(snapshot, users, node, names):
         is_empty = all(reported.get(name, UsedVolume()).empty for name in group.names)  # the quicker check
@@ -106,7 +106,8 @@ def groups_with_stay_causes(
 def may_drain_skip(snapshot: Snapshot, group: MoveGroup) -> bool:
     """Whether a drain may skip these volumes: they have no files, and their tasks can start elsewhere without them.
 
-    False if a task waits for them, or if a volume in use has a primary node, because tasks run only there."""
+    False if a task waits for them. Also false if tasks use them and the managers have tied one to a node (`Volume.home`),
+    because those tasks run only there."""
     volumes = (snapshot.volumes.on_node(name, group.node.id) or Volume() for name in group.names)
     tasks = (
         task for user in group.users for task in tasks_of_slot(snapshot, placeholder_task(user.service, user.slot))
@@ -166,7 +167,8 @@ def _reserve_target_node(targets: MoveTargets, rooms: FreeResources) -> Cause:
 def _may_have_unreported_volumes(snapshot: Snapshot, node: Node) -> bool:
     """Whether the node may have volumes in use that it did not report, because its report reached the size limit.
 
-    Superseded volumes come last in a report. So if the last one is superseded, only superseded ones are missing."""
+    Outdated volumes, which newer files have replaced, come last in a report. So if the last one is outdated, no volume
+    in use is missing."""
     used = node.description.used_volumes
     if not used or not is_cut(node.description):
         return False

@@ -47,7 +47,7 @@ def warn_of_dependents(snapshot: Snapshot, emptied: Iterable[Service]) -> str:
 
 
 def _find_dependents(snapshot: Snapshot, service: Service) -> Iterator[Service]:
-    """The services with data that can reach this one, and have its name or address in their settings."""
+    """The services that have data, can reach this one, and have its name or address in their settings."""
     if not service.id:
         return
     if snapshot not in _WITH_DATA:

@@ -1,8 +1,9 @@
 """Decides which unused anonymous volumes the nodes keep for a while, and which they remove at once.
 
 A volume in `Node.set_aside` stays for a while, so that a rollback can restore it. A volume in `Node.discarded` is
-removed at once. These are the volumes of services with `swarm.fresh=true`, and the `surplus_rollback_volumes`. If another
-service mounts a volume by its name, that volume stays for good, like any named one.
+removed at once. These are the volumes of services with `swarm.fresh=true`, and those beyond what a rollback needs
+(`surplus_rollback_volumes`). If another service mounts a volume by its name, that volume stays for good, like any named
+one.
 
 The volumes of a service are given up only if the managers have seen its removal. A service that is merely unknown may
 be newer than the backup from which the swarm was restored, or belong to another swarm. Each node has its own list of
@@ -27,7 +28,7 @@ MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; t
 def discard_anonymous_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
     """Updates each node's lists of anonymous volumes to delete now or later, and removes their `Volume` objects.
 
-    Call this before the reaper deletes a removed service or an old task from the store."""
+    Call this before a removed service or an old task is deleted from the store, because they show whose the volumes are."""
     removing = sorted(service.id for service in snapshot.services.being_removed())
     removed = _removing_service_ids_by_node(snapshot, removing)
     if not (removed or removing):
@@ -35,9 +36,9 @@ def discard_anonymous_volumes(snapshot: Snapshot, now: float) -> Iterator[Change
     mounted = {each.source for one in snapshot.services if not one.removing for each in volume_mounts(one.spec.task)}
     gone = {*removing, *(id_ for node in snapshot.nodes.with_anonymous_volumes() for id_ in node.removed_services)}
     for volume in snapshot.volumes:
-        if volume.spec.name not in mounted and _is_volume_abandoned(snapshot, volume, gone):
+        if volume.spec.name not in mounted and _is_unneeded_anonymous_volume(snapshot, volume, gone):
             yield Remove(kinds.VOLUME, volume.id)
-    yield from _update_node_lists(snapshot, removed, mounted, now)
+    yield from _update_nodes_cleanup_lists(snapshot, removed, mounted, now)
 
 
 def _removing_service_ids_by_node(snapshot: Snapshot, removing: Sequence[str]) -> dict[str, list[str]]:
@@ -50,11 +51,11 @@ def _removing_service_ids_by_node(snapshot: Snapshot, removing: Sequence[str]) -
     return removed
 
 
-def _is_volume_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> bool:
+def _is_unneeded_anonymous_volume(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> bool:
     """Whether the volume is an anonymous one that its service no longer needs. `gone` has the ids of removed services.
 
-    A host that has joined again does not know of these services, and keeps their volumes. Those volumes are not
-    abandoned, because a drain must be able to move them."""
+    A host that has left and joined again has a new node, which does not list these services and so keeps their volumes. For
+    those volumes the result is False, because a drain must be able to move them."""
     owner = owner_of_anonymous(volume.spec.name)
     if not owner:
         return False
@@ -70,10 +71,10 @@ def _is_volume_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[st
     )  # a rollback may be taking it back
 
 
-def _update_node_lists(
+def _update_nodes_cleanup_lists(
     snapshot: Snapshot, removed: Mapping[str, list[str]], mounted: set[str], now: float
 ) -> Iterator[Change]:
-    """Updates each node's lists of removed services and of volumes. The `mounted` volumes stay."""
+    """Updates each node's `removed_services`, `set_aside` and `discarded`. Volumes in `mounted` are never listed."""
     taken_over = {owner.service_id for owner in map(owner_of_anonymous, mounted) if owner}
     set_aside, nodes = (
         RollbackVolumeLister(snapshot, now, mounted),

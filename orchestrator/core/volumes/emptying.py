@@ -31,7 +31,9 @@ from orchestrator.core.volumes.slots import has_no_files
 
 @dataclass(frozen=True)
 class VolumeReplacement:
-    """A mount path that gets another volume in a change. A volume name with placeholders gives one for each slot or node."""
+    """A mount path at which a change replaces the volume with another.
+
+    If a volume's name has placeholders, there is one replacement for each slot or node."""
 
     mounts: LeftMount
     after: ServiceSpec
@@ -76,7 +78,7 @@ def mounts_dropped_by_change(
 
 
 def find_volume_replacements(snapshot: Snapshot, found: Iterable[LeftMount]) -> list[VolumeReplacement]:
-    """The mounts among `found` whose path gets another volume. Caches are left out."""
+    """The mounts among `found` whose path gets another volume. Caches, whose tasks may start empty, are left out."""
     return [
         each
         for left in found
@@ -84,11 +86,11 @@ def find_volume_replacements(snapshot: Snapshot, found: Iterable[LeftMount]) -> 
         and left.new
         and not is_cache(_merged_volume_spec(snapshot, left.old), _merged_volume_spec(snapshot, left.new))
         if not is_cache_mount(snapshot, left.old)
-        for each in _expand_replacements(snapshot, left, left.after, left.new)
+        for each in _replacements_for_each_slot_or_node(snapshot, left, left.after, left.new)
     ]
 
 
-def _expand_replacements(
+def _replacements_for_each_slot_or_node(
     snapshot: Snapshot, mounts: LeftMount, after: ServiceSpec, mount: Mount
 ) -> Iterator[VolumeReplacement]:
     old, new = place_of(mounts.before, mounts.old), place_of(after, mount)

@@ -1,17 +1,18 @@
 """Decides which copy of a volume takes over from a lost primary node (the node whose files are in use), and when.
 
 The newest copy is promoted if the operator requests it (`promoted_node_id`), or after the volume's failover time.
-Removing the node changes neither. With a failover time, the old primary may still run tasks with the volume, so its
-*lease*, the managers' permission to run them, must expire first. So `leaving_since` is committed as soon as the node is
-down: from then on no manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired. The
-tasks stay wanted meanwhile (`outages`). If the node returns first, `leaving_since` is withdrawn, and they continue.
+Removing the node does not promote a copy any sooner. With a failover time, the old primary may still run tasks with the
+volume, so its *lease*, the managers' permission to run them, must expire first. So `leaving_since` is committed as soon
+as the node is down: from then on no manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly
+expired. Until then the managers do not tell the tasks to stop. If the node returns first, `leaving_since` is withdrawn,
+and they continue.
 
-If a checksum comparison has found wrong files in a copy, another copy that is almost as new is preferred. A primary
-node whose disk or tunnels do not work is *unfit*. It may still stop its tasks and send its last writes. Then the copy
+If a checksum comparison has found wrong files in a copy, another copy that is almost as new is preferred. A primary node
+whose disk or network tunnels do not work is *unfit*. It may still stop its tasks and send its last writes. Then the copy
 takes over at once, as in a move.
 
-A primary node that is up is lost too if it once reported the volume's files (`filled`) and no longer does. Then the
-operator decides.
+A primary node is also lost if it is up, but no longer reports the volume's files that it once had. Then the operator
+decides.
 
 No automatic decision discards newer or diverged files, except those of the lost primary and of a copy with wrong files.
 """
@@ -72,7 +73,7 @@ def replace_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, 
     """Gives the volume a new primary node (`volume.home`) once a failover or the operator's promotion is due.
 
     `node` is the lost node, or None if it was removed. Returns the wall-clock time at which to decide again, or None."""
-    _turn_move_into_copy(volume)
+    _cancel_move_and_keep_target_as_copy(volume)
     primary, now = volume.home, clock.now
     found, promoted = known_contents(snapshot, volume.spec.name), primary.promoted_node_id
     if not promoted and node is None and (back := _contents_of_rejoined_host(volume, found)):
@@ -93,7 +94,7 @@ def replace_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, 
     return None
 
 
-def _turn_move_into_copy(volume: Volume) -> None:
+def _cancel_move_and_keep_target_as_copy(volume: Volume) -> None:
     """Ends a move of the volume, and records its target as a node with a copy. That copy may be the newest."""
     target = volume.home.next_node_id
     if target:
@@ -128,7 +129,7 @@ def _fail_over_to_best_copy(snapshot: Snapshot, volume: Volume, found: Sequence[
 
 
 def _is_superseded_by_failover(candidate: VolumeContents, volume: Volume) -> bool:
-    """Whether these files are the lost primary node's own volume, or a copy on another node."""
+    """Whether a failover replaces these files: the lost primary node's own volume, or a copy on another node."""
     return candidate.is_own == (candidate.node_id == volume.home.node_id)
 
 

@@ -1,4 +1,7 @@
-"""Finds the first primary node, the only node that may use a volume, if tasks used it before it got copies or backups."""
+"""Finds the first primary node of a volume that tasks had used before it got copies or backups.
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
+"""
 
 from swarm.v1.types_pb2 import Volume
 

@@ -2,9 +2,9 @@
 
 The module `contents` uses that list to decide which reports of volumes it trusts.
 
-A node is given a volume with a task that mounts it, as its primary node, with a copy or a clone, and when a user
-restores the volume there. The volume stays in the list after that, because its files stay too. It leaves the list when
-the node stops reporting it.
+A node is given a volume when it gets a task that mounts it, when it is chosen to hold the volume, a copy or a clone of it,
+and when a user restores the volume there. The volume stays in the list after that, because its files stay too. It leaves
+the list when the node stops reporting it.
 
 The managers cannot know the past of a node that joins, or that returns after the upgrade or after a restore of the
 swarm. So they add every volume in its first report to the list.
@@ -33,7 +33,7 @@ MAX_UNREPORTED = 64  # names in a record that the node does not report; the olde
 def _given_volumes_of(node: Node) -> GivenVolumes | None:
     """The list of the volumes that the managers have assigned to the node.
 
-    A ready node without a list gets all that it has reported. For other nodes without one, the result is None."""
+    If the node has no list yet, the result has all volumes that it reports, or is None if the node is not ready."""
     if node.HasField("given"):
         return node.given
     return GivenVolumes(names=sorted(_held_volume_names(node))) if _is_ready(node) else None
@@ -56,7 +56,7 @@ def given_volumes_after_report(snapshot: Snapshot, old: Node, new: Node) -> Give
 
 
 def record_given_volumes(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Change]:
-    """Adds volumes to `Node.given`, so that the managers trust the node's reports of them. These may come later."""
+    """Adds volumes to `Node.given`, so that the managers trust the node when it reports them, now or later."""
     node = snapshot.nodes.get(node_id)
     record = None if node is None else _given_volumes_of(node)
     if node is None or record is None or not (added := set(names).difference(record.names)):
@@ -131,7 +131,7 @@ def _nodes_chosen_for_volume(snapshot: Snapshot, name: str) -> set[str]:
 
 
 def _mounted_volume_names(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> Iterator[str]:
-    """The volumes that the node would report for these tasks. It reads the mounts once for all replicas of a revision."""
+    """The names of the local volumes that these tasks mount on the node, without caches (`swarm.fresh=true`)."""
     node = snapshot.nodes.get(node_id)
     by_revision: dict[str, list[Task]] = defaultdict(list)
     for task in tasks:

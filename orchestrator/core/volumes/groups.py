@@ -2,6 +2,9 @@
 
 A task needs all its volumes on one node. So two volumes are in one group if a slot uses both, also through further
 volumes. A *namesake* is one of several unrelated volumes that have the same name on different nodes.
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use. A *cache* is a
+volume whose tasks may start empty.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -171,8 +174,8 @@ def is_superseded_on_node(snapshot: Snapshot, name: str, node: Node) -> bool:
 def _was_superseded_by_promotion(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether a promotion or failover has replaced this node's files of the volume with those of another node.
 
-    Only the managers may know that: after `volume promote --empty`, no node reports the new volume until a task has
-    used it."""
+    This reads the managers' record, because the nodes' reports may not show it: after `volume promote --empty`, no node
+    reports the new volume until a task has used it."""
     volume = snapshot.volumes.by_name(name)
     if volume is None or volume.home.node_id in ("", node.id):
         return False

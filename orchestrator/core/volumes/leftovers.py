@@ -1,4 +1,7 @@
-"""Finds *leftovers*: the old files that a moved volume has left on other nodes. Its primary node has all their writes."""
+"""Finds *leftovers*: the old files that a moved volume has left on other nodes. Its primary node has all their writes.
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
+"""
 
 from collections.abc import Iterator
 from typing import NamedTuple

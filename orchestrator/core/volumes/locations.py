@@ -2,7 +2,7 @@
 
 `locate_slot_data` reads all records of data. The first of these that the slot has decides:
 
-1. a volume with a primary node (`primary_nodes`)
+1. a volume with a *primary node*, the only node on which its tasks may run (`primary_nodes`)
 2. an anonymous volume, until the wait for its node has ended (`anonymous`)
 3. any other named volume with files, or a directory of the host that the slot has changed (`slots`)
 4. volumes that it shares with tasks of other slots (`companions`)
@@ -66,7 +66,7 @@ def locate_slot_data(
             return DataLocation(current.home.node_id, current)
     if awaited := next(locate_awaited_anonymous_volumes(snapshot, task, now), None):
         return awaited
-    last = _last_location(snapshot, task, spec)
+    last = _where_slot_left_files(snapshot, task, spec)
     if shared_on and not (last and last.is_required):
         return DataLocation(shared_on[0], SharedVolumes(shared_on))
     return last
@@ -80,7 +80,7 @@ def locate_awaited_anonymous_volumes(snapshot: Snapshot, task: Task, now: float)
         yield DataLocation(each.node_id, each, anonymous.volume_awaited_until(snapshot, each))
 
 
-def _last_location(snapshot: Snapshot, task: Task, spec: TaskSpec) -> DataLocation | None:
+def _where_slot_left_files(snapshot: Snapshot, task: Task, spec: TaskSpec) -> DataLocation | None:
     """The node where the slot has left files, or may have. None if there is none."""
     last = find_slot_node(snapshot, task, spec) if spec.container.mounts and leaves_files(spec) else None
     if last is not None and slot_has_data_on(snapshot, task, spec, last):

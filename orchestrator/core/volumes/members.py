@@ -2,8 +2,8 @@
 
 A member's volume holds its votes and the writes that it has confirmed. With an older copy, the member forgets them, and
 the program may crash or lose confirmed writes. An empty member can even make the others copy its empty state. So a
-member with the label `swarm.quorum` never returns to older files without the others. Advice for a service that only
-looks like a member begins with a warning.
+member with the label `swarm.quorum` never returns to older files without the others. A service without the label may still
+look like a member, which only adds a warning to advice.
 """
 
 from collections.abc import Iterator

@@ -28,7 +28,7 @@ def check_volume_options_kept(old: ServiceSpec, new: ServiceSpec) -> None:
     """Raises InvalidArgument if a mount loses the options of its volume. Tasks on other nodes would get an empty one."""
     if name := next(_volumes_losing_options(old, new), ""):
         raise InvalidArgument(
-            f'volume "{name}" would keep its options on nodes that have it, and be empty on others; '
+            f'without its volume-opt, volume "{name}" would keep its options on nodes that have it, and be empty on others; '
             "repeat its volume-opt, or choose another name"
         )
 
@@ -41,7 +41,7 @@ def mount_change_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
         if (name := mount.source) in kept and differences(kept[name], mount.volume.spec):
             yield f"the volume {name} gets other options, which nodes that have it cannot apply; choose another name"
     for name in _volumes_losing_options(old, new):  # only a rollback gets here
-        yield f"the volume {name} keeps its options on nodes that have it, and is empty on others"
+        yield f"without its volume-opt, the volume {name} keeps its options on nodes that have it, and is empty on others"
 
 
 def _volumes_losing_options(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:

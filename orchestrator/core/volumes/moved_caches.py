@@ -1,7 +1,8 @@
 """Lets the tasks of a cache volume start empty elsewhere when the cache's primary node is lost.
 
 A *cache* is a volume whose tasks may start empty, so a drain normally leaves it. But if no service uses the volume, or
-two use it during a rename, nothing shows that it is a cache. A drain then moves it, which gives it a primary node.
+two use it during a rename, nothing shows that it is a cache. A drain then moves it, which gives it a *primary node*, the
+only node on which its tasks may run.
 """
 
 from swarm.v1.types_pb2 import Volume
@@ -15,7 +16,8 @@ from orchestrator.core.volumes.primary_nodes import is_primary_lost, services_us
 def release_lost_cache(snapshot: Snapshot, volume: Volume) -> list[Change]:
     """The change that clears the lost primary node of a cache volume, so that its tasks start empty. Empty for others.
 
-    A task must have run with the volume, because an open port may be the only sign that its service is a database."""
+    This waits until a task has run with the volume. Before that, the service might be a database that only its open port
+    would reveal."""
     if not volume.home.node_id or volume.HasField("namesake") or not is_primary_lost(snapshot, volume):
         return []
     released = copy_of(volume)

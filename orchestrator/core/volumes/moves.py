@@ -3,6 +3,8 @@
 A volume gets its stored `Volume` object and its primary node with its first move. A *namesake* is one of several
 unrelated volumes that have the same name on different nodes. A namesake has a `Volume` object only while it moves.
 Afterwards the record of its slot (`slot_data`) says where it is.
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
 
 from collections.abc import Iterator

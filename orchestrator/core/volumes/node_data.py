@@ -1,7 +1,7 @@
 """Lists what would be lost with a node: its volumes, used or not, and the host directories with the data of slots.
 
-The forecast of a host's loss names all of this data. A node may not leave the swarm while some of it has no copy or
-backup (`data_existing_only_on`). This builds on `drain_outcomes`, so a node may leave if its drain has left no data behind.
+A node may not leave the swarm while some of this data has no copy or backup (`data_existing_only_on`). This builds on
+`drain_outcomes`, so a node may leave if its drain has left no data behind.
 """
 
 from collections.abc import Iterator, Sequence
@@ -52,7 +52,7 @@ class NodeData:
 
     @property
     def is_anonymous(self) -> bool:
-        """Whether this is an anonymous volume, whose slot does not wait for a removed node."""
+        """Whether this is an anonymous volume. If its node is removed, its slot starts empty instead of waiting."""
         return owner_of_anonymous(self.name) is not None
 
     @property
@@ -67,10 +67,14 @@ class NodeData:
 def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
     """The data that would be lost with this node, sorted by name.
 
-    Caches and empty volumes are left out, and so are unused volumes whose writes another node's volume has in full."""
+    Empty volumes and caches, whose tasks may start empty, are left out. So are unused volumes whose writes another node's
+    volume has in full."""
     found = {
         each.name: each
-        for each in (*_volumes_and_directories(snapshot, node), *_last_remains_of_lost_volumes(snapshot, node))
+        for each in (
+            *_own_volumes_and_directories_at_risk(snapshot, node),
+            *_last_remains_of_lost_volumes(snapshot, node),
+        )
     }
     return [found[name] for name in sorted(found)]
 
@@ -89,7 +93,7 @@ def describe_data(found: Sequence[NodeData]) -> str:
     return ", and ".join(parts)
 
 
-def _volumes_and_directories(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
+def _own_volumes_and_directories_at_risk(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
     found = drain_outcomes(snapshot, node)
     using = service_names_by_volume(snapshot) if any(each.cause == control.STAY_CAUSE_GLOBAL for each in found) else {}
     for each in found:
@@ -130,6 +134,7 @@ def _survives_loss_of_node(snapshot: Snapshot, volume: Volume, node: Node) -> bo
 
 
 def _last_remains_of_lost_volumes(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
+    """The node's copies and older versions of volumes whose current files are lost, if no other node has any."""
     for volume in snapshot.table(kinds.VOLUME):
         if volume.home.node_id and (
             volume.home.node_id not in snapshot.nodes or is_missing_on_primary(snapshot, volume)

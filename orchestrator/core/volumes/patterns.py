@@ -1,9 +1,9 @@
 """Gives volumes the copy and backup settings of the pattern, such as `shop_*`, that matches their name.
 
-The search starts from the nodes' reports, so it does not matter which program made a volume. Nodes report neither
-caches nor volumes with options. A volume gets a declaration like the one that a user would write, and `Volume.model`
-remembers the pattern. The volume follows that pattern until a user gives it other copies or backups. If the pattern is
-removed, the volume keeps its settings.
+The search starts from the nodes' reports, so it does not matter which program made a volume. Nodes report neither volumes
+with options nor those with `swarm.fresh=true`. The managers store a `Volume` with the pattern's settings, as if a user had
+created it, and `Volume.model` remembers the pattern. The volume follows that pattern until a user gives it other copies or
+backups. If the pattern is removed, the volume keeps its settings.
 """
 
 from collections.abc import Callable, Iterator
@@ -43,7 +43,7 @@ def follows_pattern(volume: Volume) -> bool:
 
 
 def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change]:
-    """Declares the volumes that match a pattern, and updates those whose pattern has changed."""
+    """Stores the settings of its pattern for each volume that lacks them, also after the pattern has changed."""
     users, changes = VolumeSlotIndex(snapshot), list[Change]()
     for name, pattern in _volumes_lacking_pattern_settings(snapshot):
         stored = snapshot.volumes.by_name(name)
@@ -65,7 +65,9 @@ def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change
 
 
 def _volumes_lacking_pattern_settings(snapshot: Snapshot) -> Iterator[tuple[str, VolumeSpec]]:
-    """The volumes that lack the settings of their pattern. A less precise pattern never replaces one that was removed."""
+    """The volumes that lack the settings of their pattern, each with that pattern.
+
+    If a volume's pattern was removed, the volume keeps its settings, and a less precise pattern does not replace them."""
     if not len(snapshot.table(kinds.VOLUME_PATTERN)):
         return
     ready = (snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_READY))

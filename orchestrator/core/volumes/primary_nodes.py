@@ -230,7 +230,9 @@ def has_wrong_files_in_copy(snapshot: Snapshot, volume: Volume, node: Node) -> b
 def copies_to_avoid(
     snapshot: Snapshot, volume: Volume, copy: CompleteCopy, copies: Sequence[CompleteCopy]
 ) -> list[CompleteCopy]:
-    """The `copies` that should lose against `copy` even if they are slightly newer, because checksums showed wrong files."""
+    """The `copies` with wrong files that are at most slightly newer than `copy`, so that `copy` is the better choice.
+
+    Empty if `copy` has wrong files itself."""
     if has_wrong_files_in_copy(snapshot, volume, copy.node):
         return []
     until = seconds_of(copy.held.contents_at) + max_recent_copy_age(volume)
@@ -330,9 +332,9 @@ def set_primary(
 ) -> None:
     """Makes a node the volume's primary node. Changes `volume`.
 
-    The volume gets a higher generation than all its known files. With `keeps_own`, the node uses its own volume and not
-    its copy. `contents_at` is the time of the copy that takes over: 0 for an empty volume, and None if no writes are
-    lost. The files in `given_up` are superseded."""
+    The volume's generation, a counter of its primary nodes, rises above that of all its known files. With `keeps_own`, the
+    node uses its own volume and not its copy. `contents_at` is the time of the copy that takes over: 0 for an empty volume,
+    and None if no writes are lost. The files in `given_up` are marked as replaced, so they cause no conflict."""
     known = (each.contents.generation for each in known_contents(snapshot, volume.spec.name, also=node_id))
     primary = VolumeHome(
         node_id=node_id,

@@ -1,4 +1,4 @@
-"""Carries out the choice that `volume promote` has written into `Volume.home`."""
+"""Carries out `volume promote`, with which a user chooses the node whose volume or copy tasks use from now on."""
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.v1.types_pb2 import Volume

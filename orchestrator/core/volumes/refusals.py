@@ -41,7 +41,7 @@ def why_node_cannot_be_removed(snapshot: Snapshot, node: Node) -> str:
 def why_node_cannot_be_replaced(snapshot: Snapshot, node: Node) -> str:
     """Why the node cannot be replaced without losing data, or "".
 
-    The replacement drains a node that is up, so only data that a drain can never move prevents it."""
+    A node that is up is drained before it is replaced, so then only data that a drain can never move is an obstacle."""
     if node.status.state != NODE_STATE_DOWN:
         return _describe_data_at_risk(
             snapshot, node, [each for each in data_existing_only_on(snapshot, node) if each.cause in _NEVER_MOVES]
@@ -66,7 +66,7 @@ def _describe_data_at_risk(snapshot: Snapshot, node: Node, found: Sequence[NodeD
         stop = swarmctl("service stop {}", directory.services[0])
         first = "" if is_down else f"run `{drain}` and `{stop}`, copy its files yourself, and before the next start "
         ways.append(
-            f"a directory never moves: {first}release it with `{release}`, "
+            f"a directory never moves: {first}unpin the service from it with `{release}`, "
             f"or let the service start anywhere with `{label}`"
         )
         if others := warn_of_dependents(snapshot, filter(None, map(snapshot.services.by_name, directory.services))):

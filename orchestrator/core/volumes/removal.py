@@ -22,7 +22,7 @@ from orchestrator.core.volumes.usage import service_names_by_volume, tasks_by_no
 def check_volume_unused(snapshot: Snapshot, node: types.Node, name: str, other_way: str = "") -> None:
     """Raises InUse if a task on the node uses the volume. Ignores stopping tasks, because the agent waits for them.
 
-    `other_way` is appended to the error message."""
+    `other_way` is further advice, which is appended to the error message."""
     tasks = [
         task
         for task in tasks_by_node_and_volume(snapshot, node.id).get((node.id, name), ())

@@ -4,6 +4,8 @@ Without this, tasks would start with the outdated files of another node, or with
 missed gets the removed node as its primary node, and `failover` handles it like any volume with a lost primary. Slots
 with other data on the node keep it in `Service.slot_data`. Their tasks wait until the host joins again, or a user
 chooses other files with `volume promote`.
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
 
 import random
@@ -34,13 +36,13 @@ from orchestrator.core.volumes.users import VolumeSlotIndex
 
 def record_data_of_removed_node(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
     """The changes that record which volumes and directories a node had. Commit them with the node's removal."""
-    volumes = list(_record_volumes(snapshot, node, now))
+    volumes = list(_record_node_as_lost_primary(snapshot, node, now))
     after = snapshot.with_changes(volumes) if volumes else snapshot
     services = (each for each in snapshot.services if not each.removing)
     return [*volumes, *(change for each in services for change in _record_slot_data(after, each, node))]
 
 
-def _record_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Change]:
+def _record_node_as_lost_primary(snapshot: Snapshot, node: Node, now: float) -> Iterator[Change]:
     primary_here = {
         volume.spec.name for volume in snapshot.volumes.with_primary_node(node.id) if not volume.HasField("namesake")
     }

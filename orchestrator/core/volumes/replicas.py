@@ -1,4 +1,4 @@
-"""Keeps replicas that share their volumes on one node, and gives no node's volume to two replicas of a database.
+"""Keeps replicas that share their volumes on one node, and keeps the replicas of a database on separate nodes.
 
 `queries.replica_volumes` says whether a service's replicas share their volumes, or each need their own.
 """
@@ -52,8 +52,7 @@ def nodes_of_database_replicas(snapshot: Snapshot, service: Service) -> set[tupl
 def why_volume_is_taken(snapshot: Snapshot, task: Task, node: Node) -> Waiting | None:
     """The status of a database's task that must wait, because the volume on this node belongs to another replica. Else None.
 
-    The scheduler counts only live tasks. So this also looks at tasks that are stopping, and at slots that have no task
-    there."""
+    The other replica need not be running there: its task may be stopping, or its slot may only have its files on that node."""
     service = snapshot.services.get(task.service_id)
     if service is None or not (names := exclusive_volumes(snapshot, service)):
         return None

@@ -1,8 +1,8 @@
 """Says whether a node has the resources, ports and devices for the tasks that would move there. Pure.
 
-A task that moves with its volumes stops before its successor gets a node. So the scheduler does not count it on its
-target, and several moves could rely on the same free resources. `incoming_slots` lists these tasks. `scheduler.move_room`
-reserves their resources, so that other tasks do not take them.
+A task that moves with its volumes stops before its successor gets a node. Meanwhile the scheduler counts no task on the
+target node, and several moves could rely on the same free resources. `incoming_slots` lists these tasks.
+`scheduler.move_room` reserves their resources, so that other tasks do not take them.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -3,6 +3,8 @@
 Volumes are related if services of one stack use them, or one service does, also through further volumes. Related
 volumes with copies and the same primary node are a *copy set* (`Volume.copy_set`): the node copies them at one moment,
 and they fail over together.
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
 
 from collections import defaultdict
@@ -55,10 +57,11 @@ def copy_set_ids_by_volume(snapshot: Snapshot) -> Mapping[str, str]:
 
 
 def volumes_promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
-    """The other volumes that fail over or are promoted together with this one. Those of a quorum's members never are.
+    """The other volumes that fail over or are promoted together with this one.
 
-    If this volume has a lease, its node stops its tasks by itself, so the operator need not confirm that the node is
-    off. Then only volumes that also have a lease are included."""
+    The volumes of a cluster with `swarm.quorum` are left out. If this volume has a *lease*, its node stops its tasks when
+    it loses the managers, so the operator need not confirm that the node is off. Volumes without a lease need that
+    confirmation, so they are then left out too."""
     node = snapshot.nodes.get(volume.home.node_id)
     others = [each for each in other_volumes_in_copy_set(snapshot, volume) if not quorum_using(snapshot, each)]
     return [each for each in others if volume_report_of(node, each).leased or not volume_report_of(node, volume).leased]
@@ -72,11 +75,11 @@ def failover_time(snapshot: Snapshot, volume: Volume) -> float:
 
 
 def volumes_with_later_writes(snapshot: Snapshot, name: str, rewind: Rewind) -> Mapping[str, float]:
-    """The volumes of the same stack or service that keep writes from the period that this one loses by going back in time.
+    """The related volumes that are ahead of this one, because it has gone back to an earlier state and they have not.
 
-    `rewind` gives that period. The result is sorted by name. Each value is the time of the last such write, in seconds
-    since the epoch. The volumes of other replicas and cluster members are left out, because their program synchronizes
-    them itself."""
+    `rewind` gives the period whose writes this volume has lost. The result is sorted by name. Each value is the time up to
+    which that volume has writes from this period, in seconds since the epoch. The volumes of other replicas and cluster
+    members are left out, because their program synchronizes them itself."""
     to, mounts = seconds_of(rewind.to), list(_local_data_mounts(snapshot))
     own = {(service.id, slot) for service, slot, used, _ in mounts if used == name}
     specs = [snapshot.services[service_id].spec for service_id, _ in own]

@@ -133,7 +133,7 @@ class _ServiceVolumes:
 
 
 def _last_write_order(task: Task, slot: Sequence[Task]) -> int:
-    """Orders the tasks of a slot by their last write. Usually this is the Raft log index of the task's creation.
+    """A number that sorts the tasks of a slot by their last write. Usually it is the Raft log index of the task's creation.
 
     If the task kept running after newer ones were stopped, it ranks above them, because it wrote last."""
     outlasted = () if task.passed_over else takewhile(lambda each: each.passed_over, slot[slot.index(task) + 1 :])
@@ -162,9 +162,9 @@ class _RemovableVolume(NamedTuple):
 def surplus_rollback_volumes(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -> set[tuple[str, str]]:
     """The node id and name of each volume that was kept for a rollback, but should be removed now.
 
-    Each slot keeps only the largest and the newest volume of each path. `lists` has the entries of each node. Only a
-    node that has run the slot can displace another node's volume. A volume stays while its size is not known, while the
-    tasks of a removed service stop, and while it moves."""
+    For each mount path, a slot keeps its largest volume and its newest one. `lists` has the entries of each node. A volume
+    on a node that the managers never gave it to is ignored, so a false report cannot get a real volume removed. A volume
+    stays while its size is not known, while the tasks of a removed service stop, and while it moves."""
     series: defaultdict[str, list[_RemovableVolume]] = defaultdict(list)
     for node_id, entries in lists.items():
         sizes = {each.name: each.size_bytes for each in snapshot.nodes[node_id].description.used_volumes}
@@ -186,7 +186,7 @@ def surplus_rollback_volumes(snapshot: Snapshot, lists: Mapping[str, Sequence[Se
 
 
 def _slot_and_path_key(node_id: str, name: str, owner: AnonymousOwner) -> str:
-    """A key that the anonymous volumes of one slot and path share. For a global service, the node replaces the slot."""
+    """A key that the anonymous volumes of one slot and path share. A global service has one for each node and path."""
     stem = (name.rpartition(".")[0] if is_superseded_volume(name) else name).rpartition("-")[0]
     return f"{stem} {owner.has_image_files} {owner.slot or node_id}"
 

@@ -48,7 +48,7 @@ def mounts_of_shared_storage(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mou
 def _is_per_node_or_task(mount: Mount) -> bool:
     """Whether each node or task gets storage of its own from the mount.
 
-    Options that name the slot take precedence over placeholders in the volume's name."""
+    If the volume's options name the slot, the storage belongs to the slot, whatever placeholders its name has."""
 
     def differs(text: str) -> bool:
         return "{{" in text and (".Node." in text or is_for_task(text))

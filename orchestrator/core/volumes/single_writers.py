@@ -18,9 +18,9 @@ from orchestrator.validation.services import check_sole_writer, starts_first, wh
 
 
 def check_no_second_writer(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
-    """Raises FailedPrecondition if the service would be a second writer of a volume that allows one.
+    """Raises FailedPrecondition if the service would be a second writer of a volume that allows only one.
 
-    A one-off command conflicts only with services that have tasks now."""
+    A command of `service run` conflicts only with services that have tasks now."""
     is_one_off = spec.task.HasField("one_off")
     for mount in _writable_mounts(spec):
         declared = volume_named(snapshot, mount.source).spec

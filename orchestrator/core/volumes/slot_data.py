@@ -1,9 +1,9 @@
 """Records on which node a slot has its named volumes and its bind-mounted host directories.
 
-Tasks show most of that. The last task that ran with a volume, or that changed a directory, tells the node, unless it
-never took over from an older task. The reaper does not delete these tasks. Two facts that no task can show are stored
-in `Service.slot_data`: that the node was removed, and that a user has *released* the slot, so that it may start empty.
-A stored entry holds until another task of the slot uses that data.
+Tasks show most of that. The data is on the node of the last task that ran with the volume, or changed the directory. A task
+that never took over from an older one is ignored. The task history always keeps the tasks that show this. Two facts that no
+task can show are stored in `Service.slot_data`: that the node was removed, and that a user has *released* the slot, so that
+it may start empty. A stored entry holds until another task of the slot uses that data.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

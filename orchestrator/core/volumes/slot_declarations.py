@@ -1,4 +1,4 @@
-"""Gives the volumes of a service's new slots the copies and backups that its stack file sets for the volume of each slot."""
+"""Gives the volumes of new slots, such as `data-{{.Task.Slot}}`, the copies and backups that the stack file sets."""
 
 import random
 from collections.abc import Iterator

@@ -7,6 +7,8 @@ prefers the node where its slot ran last.
 
 Nodes report their volumes. So a new slot finds a volume that a removed service left, or that a user restored.
 They also report volumes whose files are gone, as after a change of the disk. Tasks that use those wait.
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
 
 from collections.abc import Iterator, Sequence

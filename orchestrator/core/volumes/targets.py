@@ -38,7 +38,9 @@ class MoveTargets:
         return requirements_of_slots(self._snapshot, self._group.users)
 
     def conflicting_volume_name(self, node: Node) -> str:
-        """The name of a volume in the group under which the node has, or is about to get, unrelated files. Or empty."""
+        """The name of a volume that cannot move to the node, because the node has or will get an unrelated one of that name.
+
+        Empty if there is none."""
         snapshot, source = self._snapshot, self._group.node
         for each in self._group.members:
             others = (other.home for other in snapshot.volumes.namesakes(each.name) if other.home.node_id != source.id)

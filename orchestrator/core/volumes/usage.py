@@ -51,8 +51,9 @@ def tasks_by_node_and_volume(snapshot: Snapshot, node_id: str = "") -> Mapping[t
 def service_names_by_volume(snapshot: Snapshot) -> Mapping[str, set[str]]:
     """Maps the name of each volume to the names of the services that use it.
 
-    A stopped service uses the volumes of its last tasks. Only these tasks show which names had placeholders. A service
-    also uses its anonymous volumes with data, even on nodes that it has left, unless they stay only for a rollback."""
+    A stopped service uses the volumes of its last tasks. Only these tasks show how the placeholders in volume names were
+    filled in. A service also uses its anonymous volumes with data, even on nodes that it has left, unless they stay only
+    for a rollback."""
     found: defaultdict[str, set[str]] = defaultdict(set)
     for service in snapshot.services:
         sources = {mount.source for mount in volume_mounts(service.spec.task)}
@@ -84,7 +85,8 @@ def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str
 def nodes_with_current_files(snapshot: Snapshot, volume: str) -> list[types.Node]:
     """The nodes with the volume's current files.
 
-    That is its primary node if it has one, else the nodes whose tasks use it, else the node where it was used last."""
+    That is the node that the managers have tied it to (`Volume.home`), else the nodes whose tasks use it, else the node
+    where it was used last."""
     declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
     if primary := snapshot.nodes.get(declared.home.node_id):
         return [primary]

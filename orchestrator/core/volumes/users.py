@@ -117,7 +117,7 @@ class VolumeSlotIndex:
         return self._users[name]
 
     def node_id_of_volume(self, name: str, owner: Owner) -> str:
-        """The id of the node on which one slot has the volume (`User.node_id`)."""
+        """The id of the node on which one slot has the volume. Empty if it has none yet, and RELEASED if it gave it up."""
         if name not in self._places:
             self._places[name] = {user.owner: user.node_id for user in self.slots_of_volume(name)}
         return self._places[name].get(owner, "")
@@ -171,11 +171,14 @@ class VolumeSlotIndex:
         if not last:
             yield VolumeSlot(service, 1, self._main_service_and_slot(service, 1), "", is_live=False, is_kept=False)
 
-    def _node_after_drain(self, task: Task, service: Service, name: str, slot_node: SlotNode) -> str:
-        """The id of the node to which a drain moved the volume, although the slot's host directory stayed behind.
+    def _node_of_volume_moved_without_directory(
+        self, task: Task, service: Service, name: str, slot_node: SlotNode
+    ) -> str:
+        """The id of the node to which a drain moved a slot's volume, while the slot's host directory stayed behind.
 
-        A drain can do that while no service uses the volume. The result is empty unless the node is certain: the
-        directory's node lacks the volume, and only one node has the volume without such a directory."""
+        A drain can do that while no service uses the volume. The result is empty unless exactly one node fits: it has
+        files in the volume, and neither a host directory of this service nor another slot that uses the volume. The
+        node with the slot's directory must lack the files."""
         holders = {
             node.id
             for node in nodes_reporting_volume(self._snapshot, name)
@@ -205,7 +208,11 @@ class VolumeSlotIndex:
             return data.nodes[name]
         slot_node = data.slot_node
         if slot_node is None or not slot_node.volume:
-            stray = self._node_after_drain(task, service, name, slot_node) if slot_node and slot_node.directory else ""
+            stray = (
+                self._node_of_volume_moved_without_directory(task, service, name, slot_node)
+                if slot_node and slot_node.directory
+                else ""
+            )
             return stray or (task.node_id if is_live(task) and not task.status.cause else "")
         if slot_node.volume != name and len(holders := nodes_reporting_volume(self._snapshot, name)) == 1:
             return holders[0].id  # a new slot finds each of its volumes where it was left

@@ -1,7 +1,9 @@
 """Writes and reads the status of a task that waits for its data.
 
-The status has only facts: a sentence, and in its `Remedy` the kind of problem and the data concerned. Advice depends on
+The status has only facts: a sentence, and a `Remedy` record with the kind of problem and the data concerned. Advice depends on
 many things that change while the task waits, so `features.findings.storage.waits` writes it when a user asks.
+
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
 
 from collections.abc import Sequence

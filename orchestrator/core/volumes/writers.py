@@ -22,7 +22,7 @@ from orchestrator.core.store.task_table import slot_key
 
 
 def volume_names(task: TaskSpec, service: str, slot: int) -> set[str]:
-    """The named volumes of a task, whatever their options."""
+    """The names of the volumes that a task of this service and slot mounts, whether they are local or not."""
     return {in_slot(mount.source, service, slot) for mount in volume_mounts(task)}
 
 

@@ -192,7 +192,7 @@ def test_a_target_that_no_task_can_reach_gets_a_warning(limit: float, target: fl
     spec.task.limits.nano_cpus, spec.autoscale.nano_cpus = int(limit * 1e9), int(target * 1e9)
     old = world.service("web")
     warnings = update_service(world.snapshot, old, spec, old.meta.version, ids=world.new_id).warnings
-    assert any("never grows" in each for each in warnings) == warns
+    assert any("never scales up" in each for each in warnings) == warns
 
 
 def test_only_the_node_of_a_task_says_what_it_uses(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,8 @@
-"""Checks the labels that say what kind of program a service runs: a singleton, a database, a quorum's member."""
+"""Checks the labels that say what kind of program a service runs: a singleton, a database, a quorum's member.
+
+A *singleton* never runs two tasks of one slot at once. A *quorum* is a cluster, such as etcd, that needs a majority of
+its members.
+"""
 
 from collections.abc import Iterator
 
@@ -15,8 +19,8 @@ _SWITCHES = (SINGLETON_LABEL, DATABASE_LABEL, SNAPSHOT_LABEL)
 def check_boolean_labels(spec: ServiceSpec, known: ServiceSpec) -> None:
     """Raises InvalidArgument if a boolean label gets a value other than true or false, which would turn a protection off.
 
-    `known` is the stored spec, or empty. `gate.admit` does not call this, because the rollback of a stack must still be
-    able to restore any value."""
+    `known` is the stored spec, or empty. This is not among the checks of every change (`gate.admit`), because the rollback
+    of a stack must be able to restore any value."""
     for key in _SWITCHES:
         said = text_of(spec, key)
         if said != text_of(known, key) and said.lower() not in (*ON, *OFF):
@@ -36,7 +40,7 @@ def quorum_label_warnings(spec: ServiceSpec, known: ServiceSpec) -> Iterator[str
         elif partner := partner_of(spec.task):
             yield f'service "{name}" is a sidecar; put the label {QUORUM_LABEL} on service "{partner}" instead'
         elif is_autoscaled(spec):
-            yield f'service "{name}" autoscales, so it adds and removes members whatever their majority'
+            yield f'service "{name}" autoscales, which may cost its quorum the majority; give it a fixed number of replicas'
         elif after == 1 and not quorum.is_in_stack:
             yield f'service "{name}" is the only member of its quorum: {QUORUM_LABEL} joins services only within a stack'
     elif 0 < after < before and not is_job(spec):

@@ -1,4 +1,8 @@
-"""Checks the services that declare a quorum: their volumes must not fail over, and they should have a health check."""
+"""Checks the services that declare a quorum: their volumes must not fail over, and they should have a health check.
+
+A *quorum* (label `swarm.quorum`) is a cluster, such as etcd, that needs a majority of its members. A failover would
+give a member an older copy of its volume, so it would forget writes that it has confirmed.
+"""
 
 from collections.abc import Collection, Iterator
 
@@ -16,7 +20,7 @@ from orchestrator.validation.quorums import failover_refusals
 def check_quorum_has_no_failover(snapshot: Snapshot, changes: Collection[Change]) -> None:
     """Raises FailedPrecondition if the changes give a member of a quorum a volume with `failover`.
 
-    The whole transaction is checked at once, because a deployment may turn the failover off and add the label at once."""
+    The changes are checked together, because one deployment may both turn the failover off and add the label."""
     written = [each.object for each in changes if isinstance(each, Create | Update)]
     if not any(map(_has_failover_or_quorum, written)):
         return

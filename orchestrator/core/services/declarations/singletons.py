@@ -11,10 +11,11 @@ from orchestrator.validation.services import starts_first
 
 
 def check_singleton_has_no_canary(service: Service) -> None:
-    """Raises FailedPrecondition if a singleton has a canary, because a canary has a slot of its own."""
+    """Raises FailedPrecondition if a singleton has a canary, because the canary's task would run beside the singleton's."""
     if service.canary.tasks and is_singleton(service.spec):
         raise FailedPrecondition(
-            f'service "{service.spec.name}" cannot become a singleton while it has a canary; promote that, or roll it back'
+            f'service "{service.spec.name}" cannot become a singleton while it has a canary; '
+            "promote the canary, or roll it back"
         )
 
 
@@ -33,4 +34,4 @@ def _contradicting_setting_warnings(spec: ServiceSpec) -> Iterator[str]:
     if mode_name(spec).startswith("global"):
         yield f"{subject} on each node; for one task in the whole swarm, make it a replicated service"
     elif most_replicas(spec) > 1:
-        yield f"{subject} in each of its slots; for one task in all, give it one replica"
+        yield f"{subject} in each of its slots; for one task in the whole swarm, give it one replica"

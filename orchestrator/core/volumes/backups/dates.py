@@ -16,7 +16,9 @@ def next_backup_timestamp(subjects: Iterable[Volume | Cluster], now: float) -> f
 
 
 def last_complete_backup_at(status: BackupStatus, now: float) -> float:
-    """The time of the newest backup of the swarm's state that includes all images. 0 if none, or if it is unknown."""
+    """The time of the newest backup of the managers' state that includes all images that the swarm itself stores.
+
+    0 if there is none, or if a wrong clock has made its age unknown."""
     is_newest = status.complete_at == status.contents_at or (status.plan.images and not status.problem)
     date = seconds_of(status.complete_at)
     return last_backup_at(status, now) if is_newest else 0.0 if is_ahead(date, now) else date

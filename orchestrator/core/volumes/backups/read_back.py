@@ -37,7 +37,8 @@ def verification_progress_of(subject: Subject) -> ReadBack:
 def can_verify_repository(snapshot: Snapshot, subject: Subject) -> bool:
     """Whether the backup repository can be verified now.
 
-    A volume's primary node verifies the backups of that volume. The leader verifies those of the swarm's state."""
+    The backups of a volume are verified by the node that has the volume, so it must be up. The leading manager verifies
+    those of the swarm's state."""
     has_backups = subject.backup.stored_in == subject.spec.backups.target
     if not verification_interval(snapshot.cluster) or not has_backups or why_backup_cannot_start(snapshot, subject):
         return False
@@ -75,7 +76,7 @@ def progress_after_result(
 
 
 def progress_after_failure(progress: ReadBack, problem: str, now: float) -> ReadBack:
-    """The progress of a repository's verification after a read gave no result. That says nothing about damage."""
+    """The progress of a repository's verification after an attempt to read a part has failed. That is no sign of damage."""
     failed = deepcopy(progress)
     failed.planned_at.CopyFrom(timestamp(_last_part_due_at(progress, now)))
     failed.attempted_at.CopyFrom(timestamp(now))
@@ -89,7 +90,7 @@ def _last_part_due_at(progress: ReadBack, now: float) -> float:
 
 
 def store_verification_progress(status: BackupStatus, progress: ReadBack) -> None:
-    """Stores `progress` in `status`. The progress of other backup targets stays there only if they are damaged."""
+    """Stores `progress` in `status`. Of earlier repositories, only the damaged ones keep their entries."""
     damaged = [each for each in status.read_backs if each.damage and each.target != progress.target]
     kept = deepcopy([*damaged[-KEPT_DAMAGED:], progress])
     del status.read_backs[:]

@@ -5,7 +5,8 @@ planned times, it makes one backup for all. `sets` groups the volumes. `orchestr
 backups.
 
 The state must not be older than the data, or a restored database would meet an earlier password or image. So the state
-is also backed up after each successful release, and after the backup of a volume if a setting has changed.
+is also backed up after each successful *release* (a deployment of a stack), and after the backup of a volume if a setting
+has changed.
 """
 
 import math
@@ -45,7 +46,7 @@ def objects_with_backups(snapshot: Snapshot) -> Iterator[Subject]:
 
 def backup_due_at(snapshot: Snapshot, subject: Subject) -> float:
     """The wall-clock time at which the next backup is due. 0 means at once."""
-    due = min(scheduled_backup_at(snapshot, subject), _extra_backup_at(snapshot, subject))
+    due = min(scheduled_backup_at(snapshot, subject), _retry_or_release_backup_at(snapshot, subject))
     if isinstance(subject, Cluster) and subject.restored_epoch and has_images(subject.spec.backups):
         variants = (variant for image in catalog.table(snapshot) if image.used for variant in image.variants)
         if node_yet_to_report_volumes(snapshot) is not None or not all(
@@ -65,7 +66,7 @@ def scheduled_backup_at(snapshot: Snapshot, subject: Subject) -> float:
     return _next_scheduled_time(plan.schedule or SCHEDULE, seconds_of(status.attempted_at))
 
 
-def _extra_backup_at(snapshot: Snapshot, subject: Subject) -> float:
+def _retry_or_release_backup_at(snapshot: Snapshot, subject: Subject) -> float:
     """The wall-clock time of a retry, or of the backup that follows a release. Infinite if neither is needed."""
     status, last = subject.backup, seconds_of(subject.backup.attempted_at)
     if status.problem and not status.incomplete:
@@ -81,7 +82,7 @@ def _extra_backup_at(snapshot: Snapshot, subject: Subject) -> float:
 
 
 def _successful_release_times(snapshot: Snapshot) -> Iterator[float]:
-    """Yields the time of the last change of each successful release. Leaves out the releases of clones."""
+    """Yields the time of the last change of each successful release. Leaves out those of cloned stacks."""
     for stack in snapshot.table(kinds.STACK):
         if not stack.HasField("copy"):
             releases = snapshot.releases.named(stack.spec.name)
@@ -97,7 +98,7 @@ def is_state_backup_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
 
 
 def _last_backup_began_at(status: BackupStatus) -> float:
-    """When the newest backup began at the latest. Its own date may lie in the future if a clock was wrong."""
+    """When the newest backup began: its date, or the time of the last attempt if a wrong clock has made the date later."""
     return min(seconds_of(status.contents_at), seconds_of(status.attempted_at))
 
 
@@ -116,7 +117,7 @@ def why_backup_cannot_start(snapshot: Snapshot, subject: Subject) -> str:
     if primary.node_id and is_primary_lost(snapshot, subject):
         return f"it {describe_loss(snapshot, subject)}"
     if primary.conflict or node_yet_to_report_volumes(snapshot) is not None:
-        return f"it may not have the newest contents; `{swarmctl('status')}` says more"
+        return f"its node may not have its newest files; `{swarmctl('status')}` says more"
     held = volume_report_of(snapshot.nodes.get(primary.node_id), subject)
     return "" if primary.node_id and held.generation >= primary.generation else "no container has used it yet"
 

@@ -1,9 +1,10 @@
 """Decides which volumes are backed up together, and when. Pure.
 
-The volumes of a stack that have the same schedule form a group. The volumes of a quorum's members are in one group,
-whatever their schedules are. If one is due, all are backed up at one instant. These backups are a *backup set*. Volumes
-that cannot be backed up are left out, and the set is partial. A failed volume is tried again alone, so that it does not
-pause the containers of the others every few minutes. When all can be backed up again, a complete set follows at once.
+The volumes of a stack that have the same schedule form a group. The volumes of the members of a cluster with `swarm.quorum`
+are in one group, whatever their schedules are. If one is due, all are backed up at one instant. These backups are a *backup
+set*. Volumes that cannot be backed up are left out, and the set is partial. A failed volume is tried again alone, so that
+it does not pause the containers of the others every few minutes. When all can be backed up again, a complete set follows at
+once.
 """
 
 from collections import defaultdict
@@ -46,8 +47,8 @@ class DueBackupSet(NamedTuple):
 def backup_owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
     """The stack, service or volume under whose name the volume is backed up together with others.
 
-    The volume's stack label is trusted only if the volume's name begins with that stack's. Teams own names, but any
-    user can write labels."""
+    The volume's stack label is trusted only if the volume's name begins with that stack's. Any user can write a label, but
+    only the stack's team can use such a name."""
     name, stack = volume.spec.name, volume.spec.labels.get(STACK_LABEL)
     if stack and name.startswith(f"{stack}_"):
         return BackupOwner(stack, is_stack=True)
@@ -117,7 +118,7 @@ def due_backup_sets(snapshot: Snapshot, now: float) -> Iterator[DueBackupSet]:
 
 
 def _has_data(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the volume has files. It may have some before it has a primary node, so the nodes' reports count too."""
+    """Whether the volume has files, according to the managers' record, its backups, or the nodes' reports."""
     is_known = volume.home.filled or volume.backup.HasField("contents_at")
     return is_known or any(not each.is_empty for each in known_contents(snapshot, volume.spec.name))
 
@@ -130,7 +131,8 @@ def _volumes_with_backup_target(snapshot: Snapshot) -> list[Volume]:
 def _lacks_complete_backup_set(volume: Volume) -> bool:
     """Whether the volume's newest backup was made without the rest of its group, so that a backup of all is due at once.
 
-    False if the last attempt has left a `set_problem`. The next attempt then waits for the schedule."""
+    False if the last attempt could back up the group's volumes only one by one (`set_problem`). The next attempt then waits
+    for the schedule."""
     status = volume.backup
     is_in_set = bool(status.sets) and status.sets[-1].at.seconds >= status.contents_at.seconds
     return status.HasField("contents_at") and not (is_in_set or status.set_problem)

@@ -2,7 +2,7 @@
 
 A backup is *verified* once all parts of its repository were read after it, and found intact. It stays until a newer one
 is verified. The next in line is the *candidate*: the newest backup from before the current pass over all parts. It
-stays too. A backup becomes the candidate only when it is recorded, because no other backup can be removing it then.
+stays too. A backup becomes the candidate only right after it was made, because later the retention policy may be removing it.
 """
 
 from copy import deepcopy

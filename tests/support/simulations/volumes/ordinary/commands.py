@@ -162,7 +162,9 @@ class Operator:
         try:
             yield
         except FailedPrecondition as error:
-            has_primary = Role.DATABASE in roles and "has a primary node" in str(error)  # so only one replica could run
+            has_primary = Role.DATABASE in roles and "only one node can use" in str(
+                error
+            )  # so only one replica could run
             moved = (each.spec.name for each in self.world.snapshot.volumes if each.home.node_id)
             is_moved_cache = not roles and any(f"the volume {name}," in str(error) for name in moved)  # see volumes.md
             if "{{.Task.Slot}}" in str(error) and not has_primary and not is_moved_cache:
