@@ -19,7 +19,7 @@ class StateMachine(Protocol):
         ...
 
     def capture(self) -> Callable[[], Iterable[bytes]]:
-        """Takes a copy-on-write snapshot and returns at once.
+        """Takes a copy-on-write snapshot of the state, without waiting until it is serialised.
 
         The returned function yields the snapshot's bytes in chunks of at most 1 MiB. It may run on another thread while
         further entries are applied.
@@ -50,7 +50,7 @@ class Committed:
 
 @dataclass(frozen=True)
 class Leadership:
-    """The leader that this member knows.
+    """Who leads in which term, as far as this member knows.
 
     `ready` is True if this member leads and has applied all entries of earlier terms. Only then may it act as leader.
     """
@@ -89,7 +89,7 @@ class Consensus(Protocol):
     """
 
     async def start(self) -> None:
-        """Loads the journal and the snapshot, restores the state machine and joins the protocol."""
+        """Loads the log and the snapshot from the disk, restores the state machine, and starts to take part in Raft."""
         ...
 
     async def stop(self, *, transfer: bool = True) -> None:

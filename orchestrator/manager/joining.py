@@ -71,7 +71,7 @@ class Joining:
         self._note_unclaimed()
         if (address := join_address(told.address, split_address(own)[1])) != own:
             log.warning("this manager moves from %s to %s", own, address)
-            self.consensus.move(address)
+            self.consensus.change_own_address(address)
             self._is_urgent = True
         self._changed.beat()
 

@@ -162,7 +162,7 @@ class MemberProcess:
         return {
             "leads": leadership.ready, "leader": leadership.leader_id, "term": leadership.term,
             "elections": core.elections_started, "applied": status.applied_index, "loaded": self.loaded,
-            "objects": self.store.snapshot().size(), "cpu": time.process_time(),
+            "objects": self.store.snapshot().object_count(), "cpu": time.process_time(),
             "snapshot": core.snapshot.index if core.snapshot else 0, "base": core.base_index, "busy": core._snapshot_busy,
         }  # fmt: skip
 
@@ -210,7 +210,7 @@ class MemberProcess:
         while (missing := tasks - len(self.store.snapshot().tasks)) > 0:
             count = min(missing, FILL_OBJECTS)
             await self.commit([Create(task(self.new_id(), padding=padding)) for _ in range(count)])
-        return {"objects": self.store.snapshot().size()}
+        return {"objects": self.store.snapshot().object_count()}
 
     async def do_snapshot(self) -> dict[str, Any]:
         """Has the log take a snapshot now; returns once it is stored, with the seconds that took."""

@@ -61,8 +61,8 @@ def _answer_request(
 ) -> ContainerAttachment | None:
     """Answers a standalone container's request with an address or an error. None while the node has no encryption key.
 
-    Adds the container to `owners`. Endpoints are known by the container's id, so a second node with the same id would
-    replace those of the first."""
+    Adds the container to `owners`, which maps container ids to node ids. A container id that another node has is refused:
+    network endpoints are identified by that id, so the second container would replace those of the first."""
     result = ContainerAttachment(request=request)
     network = snapshot.networks.get(request.network) or snapshot.networks.by_name(request.network)
     pool = pool_of(network.id) if network is not None else None
@@ -73,14 +73,14 @@ def _answer_request(
         result.error = f"Could not attach to network {network.spec.name}: it is not manually attachable"
     elif owners.setdefault(request.container_id, node.id) != node.id:
         result.error = f"node {owners[request.container_id]} has a container with this id; create the container again"
-    elif _lacks_key(snapshot, node, request, network):
+    elif _lacks_encryption_key(snapshot, node, request, network):
         if not (why := node.description.mesh.error):
             return None
         result.error = f'network "{network.spec.name}" is encrypted, and this node cannot encrypt: {why}'
-    elif request.address and not pool.take_requested(request.address):
+    elif request.address and not pool.take_requested_address(request.address):
         result.error = f"Address already in use, or not in network {network.spec.name}: {request.address}"
     else:
-        address = request.address or pool.take()
+        address = request.address or pool.take_next_address()
         if address is None:
             result.error = f'network "{network.spec.name}" has no free address'
         else:
@@ -90,7 +90,7 @@ def _answer_request(
     return result
 
 
-def _lacks_key(snapshot: Snapshot, node: Node, request: AttachmentRequest, network: Network) -> bool:
+def _lacks_encryption_key(snapshot: Snapshot, node: Node, request: AttachmentRequest, network: Network) -> bool:
     """Whether the network is encrypted, and the node does not have the WireGuard key for it yet.
 
     False for a container that is attached already: a restarted agent may repeat its request before it reports its key.

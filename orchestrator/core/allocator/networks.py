@@ -50,7 +50,7 @@ class NetworkAllocator:
     def allocate(self, network: Network) -> Network | None:
         """A copy of `network` with VNI, subnet and gateway. None if the address pools are exhausted."""
         cluster, made = self._snapshot.cluster, copy_of(network)
-        made.vni = network.vni or self._rotation.next("vni", FIRST_VNI, LAST_VNI, self._vnis.__contains__) or 0
+        made.vni = network.vni or self._rotation.next_free("vni", FIRST_VNI, LAST_VNI, self._vnis.__contains__) or 0
         made.tunnel_port = cluster.spec.data_path_port if cluster is not None else 0
         made.encrypted = is_encrypted(cluster, network.spec)
         if not network.subnet:
@@ -102,15 +102,15 @@ class AddressPool:
             given = (result.attachment for result in node.attachments)
             self._taken.update(bare_address(one.address) for one in given if one.network_id == network.id)
         self._full = False
-        rotation.begin_after_newest(snapshot, network.id)
+        rotation.begin_after_newest_address(snapshot, network.id)
 
-    def take(self) -> str | None:
+    def take_next_address(self) -> str | None:
         """Takes the next free address of the network's range, without prefix length. None if the range is full."""
         first = max(int(self._range.network_address), int(self._subnet.network_address) + 1)
         last = min(int(self._range.broadcast_address), int(self._subnet.broadcast_address) - 1)
         if self._full or len(self._held) >= last - first + 1:
             return None
-        number = self._rotation.next(self.network.id, first, last, self._is_taken)
+        number = self._rotation.next_free(self.network.id, first, last, self._is_taken)
         if number is None:
             self._full = True  # avoids searching the whole subnet again in this step
             return None
@@ -118,7 +118,7 @@ class AddressPool:
         self._taken.add(address)
         return address
 
-    def take_requested(self, text: str) -> bool:
+    def take_requested_address(self, text: str) -> bool:
         """Takes a requested address. Returns whether it was free and is a usable address of the subnet."""
         number = int(parse_ipv4(text) or 0)
         first, last = int(self._subnet.network_address) + 1, int(self._subnet.broadcast_address) - 1
@@ -130,7 +130,7 @@ class AddressPool:
     def take_virtual_ip(self, text: str) -> bool:
         """Takes the address that a service requests as its virtual IP, even a reserved one. Returns whether it was free."""
         self._reserved.discard(text)
-        is_free = self.take_requested(text)
+        is_free = self.take_requested_address(text)
         self._reserved.add(text)
         return is_free
 

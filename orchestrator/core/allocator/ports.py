@@ -2,7 +2,7 @@
 
 Every node listens on the ports that are published through the routing mesh. So each of these ports belongs to one service
 only, and no task can use it in host mode. Chosen numbers are from 30000 to 32767. A service keeps a number as long as its
-spec publishes the same target port. The swarm's own ports are never chosen.
+spec publishes the same target port. The ports that the swarm needs for its own traffic are never chosen.
 """
 
 from collections.abc import Callable, Mapping
@@ -24,8 +24,8 @@ def assign_published_ports(
 ) -> list[PortConfig] | None:
     """The ports of the service's spec, each with a published port number. None if no number is free.
 
-    `reserved` contains the ports that this step gave to other services. This function adds the new ones. `host_mode`
-    returns `host_mode_ports`, and is called only if a number must be chosen."""
+    `reserved` contains the ports that this run of the allocator gave to other services. This function adds the new ones.
+    `host_mode` returns `host_mode_ports`, and is called only if a number must be chosen."""
     own_ports = set(port_keys(port for port in service.spec.ports if port.published_port))
     kept = _current_port_numbers(service, own_ports)
     published: list[PortConfig] = []
@@ -50,7 +50,7 @@ def assign_published_ports(
 
             own = kept.get(_port_identity(port), [])
             found = next((number for number in own if not is_taken(number)), None)
-            found = found or rotation.next("port", *rotation.port_range, is_taken)
+            found = found or rotation.next_free("port", *rotation.port_range, is_taken)
             if found is None:
                 return None
             chosen.published_port = found
@@ -63,7 +63,7 @@ def assign_published_ports(
 def host_mode_ports(snapshot: Snapshot) -> dict[PortKey, set[str]]:
     """Maps each port that is published in host mode to the ids of its services.
 
-    This looks at all services, so call it only once for each step."""
+    This looks at all services, so call it only once in each run of the allocator."""
     found: dict[PortKey, set[str]] = {}
     for service in snapshot.services:
         if service.removing:

@@ -23,7 +23,7 @@ class Rotation:
     cursors: dict[str, int] = field(default_factory=dict)
     port_range: tuple[int, int] = (FIRST_PORT, LAST_PORT)  # inclusive
 
-    def next(self, cursor: str, first: int, last: int, taken: Callable[[int], bool]) -> int | None:
+    def next_free(self, cursor: str, first: int, last: int, taken: Callable[[int], bool]) -> int | None:
         """Returns the next free number after the cursor and moves the cursor there. None if all are taken.
 
         The search covers `first` to `last` and wraps around."""
@@ -40,7 +40,7 @@ class Rotation:
                 return candidate
         return None
 
-    def begin_after_newest(self, snapshot: Snapshot, network_id: str) -> None:
+    def begin_after_newest_address(self, snapshot: Snapshot, network_id: str) -> None:
         """Sets a network's cursor to the address of its newest task, unless the cursor is set already."""
         if network_id in self.cursors:
             return

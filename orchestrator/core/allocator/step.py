@@ -138,7 +138,7 @@ def _allocate_networks(snapshot: Snapshot, rotation: Rotation, faults: Faults) -
 
 
 class _TaskTemplate(NamedTuple):
-    """The networks and fields that the allocator gives to every new task of one revision."""
+    """The networks and fields that the allocator gives to every new task of one revision (version of a service's spec)."""
 
     networks: Sequence[tuple[str, Sequence[str]]]  # the id of each, with the aliases there
     common: Task  # the fields that are the same in each task
@@ -197,7 +197,7 @@ class _Allocation:
                 wanted.append(existing[network_id])
                 continue
             pool = self.address_pool_of(network_id)
-            address = lacking.get(network_id) or (pool.take() if pool is not None else None)
+            address = lacking.get(network_id) or (pool.take_next_address() if pool is not None else None)
             if pool is None or address is None or (network_id in lacking and not pool.take_virtual_ip(address)):
                 _release_addresses(given)
                 return None
@@ -249,7 +249,7 @@ class _Allocation:
                     task, Waiting(f"waits for network {network_id}, which does not exist or has no subnet")
                 )
                 return
-            address = pool.take()
+            address = pool.take_next_address()
             if address is None:
                 full.append(pool.network)
                 continue
@@ -276,7 +276,7 @@ class _Allocation:
         return set_waiting_reason(self.now, task, reason)
 
     def _why_no_address(self, task: Task, full: Sequence[Network]) -> Waiting:
-        """Why the task waits for the `full` networks, and whether the previous task in its slot can free the addresses."""
+        """The status of a task that gets no address in the `full` networks. It says if its predecessor can free them all."""
         held = {one.network_id for other in _predecessors(self.snapshot, task) for one in other.attachments}
         lacking = [network for network in full if network.id not in held]
         message = f'network "{(lacking or full)[0].spec.name}" has no free address'

@@ -115,7 +115,7 @@ class ControlCore:
         if not self.faults.found:
             with self.faults.guard(STEP):
                 return self._estimate_round_size(snapshot, now)
-        return snapshot.size()
+        return snapshot.object_count()
 
     def _estimate_round_size(self, snapshot: Snapshot, now: float) -> int:
         services = self.backlog.due_service_ids(now)
@@ -123,7 +123,7 @@ class ControlCore:
         overhead = SLOTS_PER_SERVICE * len(services) + specs // SPEC_BYTES_PER_SLOT
         unusual = earliest([self.backlog.rebalance_at, self.backlog.volumes_at])
         if self._dependent or self.backlog.networks or (unusual is not None and unusual <= now):
-            return overhead + snapshot.size()
+            return overhead + snapshot.object_count()
         slots = sum((self.backlog.agendas.get(id_) or Agenda()).estimate_slot_count(snapshot, id_) for id_ in services)
         fresh = filter(None, map(snapshot.services.get, services - self.backlog.agendas.keys()))
         slots += len(snapshot.nodes) * sum(mode_of(service).follows_nodes for service in fresh)

@@ -2,7 +2,7 @@
 
 The usual `Timings` suit managers that respond within one heartbeat. On a small board, in an overcommitted virtual
 machine or under load, responses take many times longer. Fixed timeouts would then depose one leader after the other. So
-each member measures how long others take to respond. This includes late ticks on both sides, slow disks and the
+each member measures how long others take to respond. This includes busy CPUs on both sides, slow disks and the
 network. All timings are multiplied by one factor that fits this delay: a whole number from 1 to MAXIMUM_FACTOR.
 
 The leader sends its delay with every message, and its followers use it too. So they wait longer when the leader sends
@@ -38,7 +38,7 @@ class ResponseTimes:
             self._longest[-1] = max(self._longest[-1], seconds)
 
     def delay(self) -> float:
-        """The member's typical delay in seconds: the time that its slowest quarter of recent responses reached."""
+        """The member's typical delay in seconds: a quarter of its recent responses took at least this long."""
         return sorted(self._longest)[-_LATE]
 
 

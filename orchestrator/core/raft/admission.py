@@ -76,7 +76,7 @@ async def _call_leader(
     """Asks each manager in turn, follows redirects to the leader, and retries until the deadline."""
     known = list(dict.fromkeys(addresses))
     if not known:
-        raise InvalidArgument("no manager's address was given")
+        raise InvalidArgument("the managers cannot be reached, because no address of a manager is known")
     deadline = asyncio.get_running_loop().time() + timeout
     request = _LeaderRequest(known, tls, call, deadline, Unavailable(f"no manager answered at {', '.join(known)}"))
     try:
@@ -123,8 +123,8 @@ class _LeaderRequest:
                 return response
             if leader := response.leader.address:
                 self.addresses = list(dict.fromkeys([leader, *self.addresses]))  # the next attempt asks it first
-                raise Unavailable(f"manager {response.leader.node_id} leads")
-            self.last_error = Unavailable("the managers know no leader at the moment; repeat later")
+                raise Unavailable(f"the request must be repeated at the leader, manager {response.leader.node_id}")
+            self.last_error = Unavailable("the managers have no leader at the moment; try again later")
         raise self.last_error
 
 
@@ -177,7 +177,7 @@ class MembershipService(rpc.RaftMembershipServicer):
 
         async def add() -> None:
             if reason := self._member_node.config.why_unwanted(member.node_id):
-                raise FailedPrecondition(f"manager {member.node_id} may not join the log, because {reason}")
+                raise FailedPrecondition(f"manager {member.node_id} may not join the other managers, because {reason}")
             await self._member_node.add_member(member, timeout=_CHANGE_TIMEOUT)
 
         return await self._run_if_leader(add)

@@ -1,4 +1,4 @@
-"""The interfaces through which the core runs slow work and reports events."""
+"""The interfaces through which the Raft protocol runs slow work and reports events."""
 
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -9,7 +9,7 @@ from orchestrator.core.consensus import Leadership
 
 
 class Background(Protocol):
-    """Runs `work` on another thread, then calls `done` on the tick thread with the result or the exception."""
+    """Runs `work` on another thread, then calls `done` on the protocol's thread with the result or the exception."""
 
     def __call__(self, work: Callable[[], Any], done: Callable[[Any, Exception | None], None]) -> None: ...
 

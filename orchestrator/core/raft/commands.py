@@ -4,6 +4,9 @@ It fixes two defects of `pysyncobj` that docs/internals/raft.md lists: entries t
 
 Every proposal gets exactly one response: the result of its entry, an error if it was not written, or OutcomeUnknown if
 this member can no longer find out.
+
+A *proposal* is a command whose caller waits for its commit.
+The *tick thread* runs the Raft protocol, and a *tick* is one pass of its loop.
 """
 
 import logging
@@ -84,7 +87,7 @@ class Commands(Handover):
 
     def _append_proposal(self, command: bytes, proposal: Proposal) -> bool:
         """Appends the command to the log, where the proposal waits for its commit. False if the caller has given up."""
-        if not proposal.begin():
+        if not proposal.mark_appended():
             return False
         proposal.index = self.last_index + 1
         self.journal.add(command, proposal.index, self.term)
@@ -108,11 +111,11 @@ class Commands(Handover):
             self._sync_journal()
             self._send_queued_responses()
         end, room = min(self.commit_index, self.applied_index() + _APPLY_PER_TICK), _APPLY_BYTES_PER_TICK
-        while not self.is_installing() and self.applied_index() < end and room > 0:
+        while not self.is_installing_snapshot() and self.applied_index() < end and room > 0:
             index = self.applied_index() + 1
             entry = self.entry(index)
             if entry is None:
-                raise InternalError(f"entry {index} is committed but not in the log")
+                raise InternalError(f"entry {index} is committed, but missing from the Raft log; this is a bug")
             outcome = self._apply_entry(entry[0], index)
             self.set_applied_index(index)
             room -= len(entry[0])
@@ -128,7 +131,7 @@ class Commands(Handover):
         if kind == _NO_OP or membership.decode(command) is not None:
             return Committed(index, b"")
         raise InternalError(
-            f"entry {index} is of kind {kind}, which this version does not know; start this manager with the newer version"
+            f"a newer version wrote entry {index} of the Raft log (kind {kind}); start this manager with that version"
         )
 
     def _apply_command(self, command: bytes, index: int) -> Committed | SwarmError:
@@ -143,8 +146,12 @@ class Commands(Handover):
         except SwarmError, MemoryError:
             raise
         except Exception as error:
-            log.exception("entry %d could not be applied", index)
-            return InternalError(f"the write at entry {index} was committed but could not be applied: {error}")
+            log.exception(
+                "entry %d of the Raft log could not be applied because of a bug; continuing with the next one", index
+            )
+            return InternalError(
+                f"because of a bug, the committed write at Raft entry {index} could not be applied: {error}"
+            )
 
     # ---- failing proposals
 
@@ -170,7 +177,7 @@ class Commands(Handover):
 
     def _fail_all_proposals(self) -> None:
         """Answers every unfinished proposal with an error, because this member stops."""
-        self._fail_held_writes(handed_over=False)
+        self._fail_writes_waiting_for_handover(handed_over=False)
         for waiting in list(self.waiting_proposals().values()):
             for _, proposal in waiting:
                 proposal.end(leadership_lost_error())
@@ -187,4 +194,4 @@ class Commands(Handover):
 
 
 def _wake_tick_thread() -> None:
-    """Wakes the tick thread."""
+    """Does nothing. Posting any action to the tick thread ends its wait for events."""

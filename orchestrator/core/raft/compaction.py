@@ -56,7 +56,7 @@ class Compaction(Configurations):
 
     # ---- taking
 
-    def installing_index(self) -> int | None:
+    def installing_snapshot_index(self) -> int | None:
         return self._installing.index if self._installing is not None else None
 
     def start_snapshot_transfer(self, node_id: str, snapshot: SnapshotFile) -> bool:
@@ -64,7 +64,7 @@ class Compaction(Configurations):
 
     def _SyncObj__tryLogCompaction(self) -> None:
         """Overrides the library: takes a snapshot if the log has grown enough."""
-        if self._snapshot_busy or self.is_installing() or self.clock() < self._snapshot_not_before:
+        if self._snapshot_busy or self.is_installing_snapshot() or self.clock() < self._snapshot_not_before:
             return
         covered = self.snapshot.index if self.snapshot else self.base_index
         grown = self.applied_index() - covered
@@ -92,14 +92,14 @@ class Compaction(Configurations):
 
         def write() -> SnapshotFile:
             snapshot = self.snapshots.write(index, term, configuration, produce())
-            self.snapshots.remove_older(index)
+            self.snapshots.remove_older_than(index)
             return snapshot
 
         def on_written(snapshot: Any, error: Exception | None) -> None:
             self._snapshot_busy = False
             self._checked = self.clock() + _QUIET_COOLDOWN * (self.clock() - began), 0
             if error is not None:
-                log.warning("the snapshot at entry %d could not be stored; will retry: %s", index, error)
+                log.warning("the Raft snapshot at entry %d could not be stored; will retry: %s", index, error)
                 self._snapshot_not_before = self.clock() + _RETRY
             elif self.snapshot is None or snapshot.index > self.snapshot.index:
                 self._compact_log(snapshot)
@@ -132,7 +132,7 @@ class Compaction(Configurations):
             self.last_index - self.base_index <= self.compaction.catch_up_entries
             and self.journal.bytes_in_memory <= self.compaction.catch_up_bytes
         ):
-            keep_from = max(self.base_index, min(keep_from, self.slowest_member_index()))
+            keep_from = max(self.base_index, min(keep_from, self.last_index_of_slowest_member()))
         self.journal.start_new_segment()
         self.journal.deleteEntriesTo(keep_from - self.base_index)
         self._kept_bytes = self.journal.bytes_in_memory
@@ -142,9 +142,9 @@ class Compaction(Configurations):
     def snapshot_received(self, node_id: str, offer: pb.RaftSnapshotOffer, name: str) -> None:
         """Installs a snapshot that the leader has sent completely: first into the state machine, then into the log.
 
-        It commits none of our own entries after the snapshot (defect A).
+        Our own entries after the snapshot stay uncommitted, because they may differ from the leader's (defect A).
         """
-        if not self._accept_term(offer.term) or offer.term < self.term or self.is_installing():
+        if not self._accept_term(offer.term) or offer.term < self.term or self.is_installing_snapshot():
             return
         self._follow_leader(self._member_node(node_id))
         if offer.index <= self.applied_index():
@@ -155,18 +155,20 @@ class Compaction(Configurations):
         def restore() -> SnapshotFile:
             snapshot = self.snapshots.verify_received(name)
             self.machine.restore(snapshot.index, self.snapshots.chunks(snapshot))
-            self.snapshots.remove_older(snapshot.index)
+            self.snapshots.remove_older_than(snapshot.index)
             return snapshot
 
         def on_restored(snapshot: Any, error: Exception | None) -> None:
             self._installing = None
             if error is not None:
-                raise InternalError(f"the snapshot of manager {node_id} could not be installed: {error}") from error
-            self._finish_installing(snapshot)
+                raise InternalError(
+                    f"the Raft snapshot from manager {node_id} could not be installed: {error}"
+                ) from error
+            self._finish_installing_snapshot(snapshot)
 
         self._background(restore, on_restored)
 
-    def _finish_installing(self, snapshot: SnapshotFile) -> None:
+    def _finish_installing_snapshot(self, snapshot: SnapshotFile) -> None:
         """Updates the log, the indexes and the members to match a snapshot that the state machine has just restored."""
         self.snapshot = snapshot
         ours = self.entry(snapshot.index)

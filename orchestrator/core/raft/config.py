@@ -41,13 +41,13 @@ class Timings:
 
     def __post_init__(self) -> None:
         if not self.heartbeat * 3 < self.election_min < self.election_max:
-            raise ValueError("the election timeout must be longer than three heartbeats, and a range")
+            raise ValueError("the election timeout must be a range whose minimum is longer than three heartbeats")
 
     def scaled_by(self, factor: float) -> Timings:
         """A copy with all timeouts multiplied by `factor`, except `quiet`.
 
-        Unless the factor is 1, `quiet_periods` becomes 1. Slow managers thus pause their heartbeats only briefly, and
-        measure their delays often.
+        Unless the factor is 1, `quiet_periods` becomes 1. Slow managers thus send heartbeats every `quiet` seconds even
+        while nothing is written, and so measure their delays often.
         """
         scaled = {each.name: getattr(self, each.name) * factor for each in fields(self)}
         return replace(Timings(**scaled), quiet=self.quiet, quiet_periods=self.quiet_periods if factor == 1 else 1)

@@ -4,6 +4,8 @@ It fixes defect K of docs/internals/raft.md: `pysyncobj` allows two changes of m
 
 A configuration is in force as soon as its entry is appended: this module then opens and closes links, and updates the
 library's sets of voters and learners. If the entry is truncated, the previous configuration is in force again.
+
+A *learner* is a member without a vote. The *tick thread* is the thread that runs the Raft protocol.
 """
 
 import logging
@@ -68,7 +70,7 @@ class Configurations(Replication):
             raise FailedPrecondition("another change of the managers is under way; try again when it has finished")
         changed = change(self.history.current)
         if changed == self.history.current:
-            proposal.begin()
+            proposal.mark_appended()
             proposal.end(Committed(self.history.current_index, b""))
             return
         if self.own_id not in membership.voters(changed):

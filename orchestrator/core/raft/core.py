@@ -1,4 +1,4 @@
-"""One member of the log: the corrected library object, its state machine and its snapshots.
+"""One Raft member: our corrected subclass of the library `pysyncobj`, with its state machine and its snapshots.
 
 `Core` is the last of a chain of subclasses, each with one subject and one module: engine, elections, replication,
 configurations, compaction, handover, commands and quiet. This one fixes the defects E, H, I and K of docs/internals/raft.md.
@@ -12,7 +12,8 @@ Everything here runs on one thread, the *tick thread*. A *tick* is one pass of i
    write at the same time as the leader. Afterwards answer reads and publish who leads.
 4. Wait for the next event or deadline.
 
-The order in step 3 makes acknowledgements true: no acknowledgement leaves before its records are synced.
+Because of the order in step 3, no acknowledgement leaves before its records are synced to the *journal*, the log on disk.
+A leader is *ready* once it has applied an entry of its own term.
 """
 
 import logging
@@ -143,7 +144,7 @@ class Core(HeartbeatPauses):
         now = self.clock()
         due = min(self.next_heartbeat(), self.commit_due_at) if self.role is RaftRole.LEADER else self.election_deadline
         alone_behind = self.role is RaftRole.LEADER and not self.voter_nodes and self.commit_index < self.last_index
-        may_apply = self.applied_index() < self.commit_index and not self.is_installing()
+        may_apply = self.applied_index() < self.commit_index and not self.is_installing_snapshot()
         may_ask = self._reads.has_new_reads and self._is_ready_leader()
         if alone_behind or may_apply or may_ask or self.journal.dirty:
             due = now
@@ -173,7 +174,7 @@ class Core(HeartbeatPauses):
             return
         leader = self.leader_node
         if self.role is RaftRole.LEADER:
-            self.end_pause()  # the message below would end it for the followers
+            self.end_heartbeat_pause()  # the message below would end it for the followers
             peers = [node.id for node in self.peers()]
             message = pb.RaftMessage(append_entries=pb.AppendEntries(term=self.term, presence_only=True))
         else:
@@ -192,13 +193,13 @@ class Core(HeartbeatPauses):
             self._reads.request_confirmation(self.sequence + 1, self.commit_index)
             self._SyncObj__sendAppendEntries()
         self._promote_learners()
-        if self.last_index != self._last_sent or self._is_commit_due():
+        if self.last_index != self._last_sent or self._is_sending_commit_index_due():
             self._last_sent = self.last_index
             self._SyncObj__sendAppendEntries()
-        self._begin_pause()
+        self._begin_heartbeat_pause()
 
     def _majority_acknowledged_sequence(self) -> int:
-        """The highest sequence number that a majority has acknowledged in this term."""
+        """The number of the newest message from this leader that a majority has acknowledged in this term."""
         others = sorted((self._acknowledged_sequence(node) for node in self.voter_nodes), reverse=True)
         needed = (len(others) + 1) // 2  # besides this leader
         return others[needed - 1] if needed else self.sequence + 1
@@ -246,7 +247,7 @@ class Core(HeartbeatPauses):
         node, kind = self._member_node(node_id), message.WhichOneof("kind")
         self._measure_delays(node_id, message)
         if kind in ("request_vote", "check_leader"):
-            self.end_pause()
+            self.end_heartbeat_pause()
         term = _term_to_adopt(message)
         if term is not None and not self._accept_term(term):
             return
@@ -260,9 +261,13 @@ class Core(HeartbeatPauses):
             case "append_response":
                 self._on_append_response(node, message.append_response)
             case "timeout_now":
-                self._on_timeout_now(node, message.timeout_now)
+                self._on_request_to_take_over(node, message.timeout_now)
             case unknown if unknown != "check_leader":
-                log.warning("a message of kind %s from manager %s was ignored", unknown, node_id)
+                log.warning(
+                    "ignored a Raft message of the unknown kind %s from manager %s, which may run a newer version",
+                    unknown,
+                    node_id,
+                )
 
     def _accept_term(self, term: int) -> bool:
         """Adopts `term` if it is later than ours.
@@ -276,7 +281,7 @@ class Core(HeartbeatPauses):
         return True
 
     def send_message(self, node_id: str, message: pb.RaftMessage) -> bool:
-        """Sends a message. It reveals our term, and perhaps our vote, so both are made durable first."""
+        """Sends a message. It reveals our term, and perhaps our vote, so both are synced to the disk first."""
         if self.journal.hard_state_dirty:
             self.journal.sync()
         now = self.clock()
@@ -317,7 +322,7 @@ class Core(HeartbeatPauses):
         self.connected.discard(MemberNode(node_id))
         self._resend_in_flight(node_id)
         self.peer_disconnected(node_id)
-        self.end_pause()
+        self.end_heartbeat_pause()
 
     def peer_is_sending(self, node_id: str) -> None:
         """Restarts the election timeout when a part of a large message arrives from the leader.
@@ -342,7 +347,7 @@ class Core(HeartbeatPauses):
             self._on_leader_connection_lost()
 
     def _resend_in_flight(self, node_id: str) -> None:
-        """Sends the batches again that were lost with a broken link."""
+        """Resends the unacknowledged entries to a member, because a broken link may have lost them."""
         progress, node = self.progress.get(node_id), self._member_node(node_id)
         if progress is not None and progress.in_flight and node in self.next_index:
             self._resend_lost_batches(node, progress)
@@ -394,6 +399,6 @@ class Core(HeartbeatPauses):
         return index if index is not None and index == self.last_index else None
 
     def stop(self) -> None:
-        """Answers all waiting reads and proposals. No acknowledged write is lost."""
+        """Fails all reads and writes that still wait for an answer, because this member stops."""
         self._reads.fail_all()
         self._fail_all_proposals()

@@ -1,4 +1,4 @@
-"""File operations for the journal and the snapshots, in one flat directory.
+"""File operations for the journal (the Raft log on disk) and the Raft snapshots, in one flat directory.
 
 File contents are durable only after `StoredFile.sync`, and file names only after `RaftDirectory.sync`. The simulator
 replaces both classes by versions that lose, tear and reorder unsynced writes. Callers allocate space before they write,
@@ -15,7 +15,7 @@ from swarm.host.paths import is_file
 
 
 class DiskFull(ResourceExhausted):
-    """The disk has no room for another record. The member refuses writes until it has."""
+    """The disk has no room for another record. The manager refuses writes until space is freed."""
 
 
 class StoredFile(Protocol):

@@ -17,6 +17,8 @@ recently. So a member that returns from a partition never deposes a healthy lead
   for a vote.
 * A member neither campaigns nor votes unless its own list of members has it, with its log's id. A manager with a new log
   has forgotten its vote and the entries that it acknowledged. It must not help an outdated candidate.
+
+The *tick thread* runs the Raft protocol, and a *tick* is one pass of its loop.
 """
 
 import logging
@@ -62,19 +64,19 @@ class Elections(Engine):
     def send_message(self, node_id: str, message: pb.RaftMessage) -> bool:
         raise NotImplementedError
 
-    def installing_index(self) -> int | None:
+    def installing_snapshot_index(self) -> int | None:
         """The index of the last entry in the snapshot that is being installed, or None."""
         raise NotImplementedError
 
-    def is_installing(self) -> bool:
-        return self.installing_index() is not None
+    def is_installing_snapshot(self) -> bool:
+        return self.installing_snapshot_index() is not None
 
     def is_process_alive(self, node: MemberNode) -> bool:
         """Whether a silent member's process is alive, as far as we know."""
         raise NotImplementedError
 
     def can_receive(self) -> bool:
-        """Whether this process could receive messages now."""
+        """Whether this process could receive messages now. If not, the leader's silence proves nothing."""
         raise NotImplementedError
 
     # ---- campaigning
@@ -88,7 +90,7 @@ class Elections(Engine):
         return (
             self.own_id in membership.voters(self.history.current)
             and self.is_in_own_configuration()
-            and not self.is_installing()
+            and not self.is_installing_snapshot()
             and self.journal.has_room_for_vote()
         )
 
@@ -157,7 +159,7 @@ class Elections(Engine):
         )
 
     def _has_quorum(self, now: float) -> bool:
-        """Whether a majority responds to this leader. A partitioned leader steps down (defect L)."""
+        """Whether a majority responds to this leader. If not, it may be cut off and must step down (defect L)."""
         timings = self.adaptive.longest if self._are_followers_silent_but_alive(now) else self.timings
         answers = sum(self.last_response[node] > now - timings.quorum for node in self.voter_nodes)
         return answers >= (len(self.voter_nodes) + 1) // 2
@@ -259,7 +261,7 @@ class Elections(Engine):
             if len(self._votes) + 1 >= majority:
                 self._SyncObj__onBecomeLeader()
 
-    def _on_timeout_now(self, node: MemberNode, message: pb.TimeoutNow) -> None:
+    def _on_request_to_take_over(self, node: MemberNode, message: pb.TimeoutNow) -> None:
         """Records that the leader asked this member to take over."""
         if message.term == self.term and node == self.leader_node:
             self._campaign_until = self.clock() + self.timings.election_min

@@ -2,10 +2,12 @@
 
 The library provides the tick loop, the roles, the command queue and commit counting. Its state lives in name-mangled
 attributes. This module gives them names (`term`, `role`, `election_deadline`…), so that the classes built on it read
-like the protocol. `check_library` refuses any other source than the one that our corrections were written for.
+like the protocol. `check_library_checksums` refuses any other source than the one that our corrections were written for.
 
 The library reads the time from one global function. `use_library_clock` gives each member its own clock, so a simulation
 can run several members in one process.
+
+The *tick thread* is the thread that runs the Raft protocol.
 """
 
 import enum
@@ -47,7 +49,7 @@ _current = threading.local()
 
 
 class RaftRole(enum.IntEnum):
-    """The library's numbers for the roles."""
+    """The role of a member in Raft. The values are those that `pysyncobj` uses."""
 
     FOLLOWER = 0
     CANDIDATE = 1
@@ -74,7 +76,7 @@ class MemberNode(Node):  # type: ignore[misc]
         return isinstance(other, MemberNode) and self.id == other.id
 
 
-def check_library(directory: Path | None = None) -> None:
+def check_library_checksums(directory: Path | None = None) -> None:
     """Raises InternalError unless the installed files of `pysyncobj` have the checksums of the version that we reviewed."""
     directory = directory or Path(library.__file__).parent
     for name, digest in AUDITED.items():
@@ -102,8 +104,8 @@ def use_library_clock(clock: Callable[[], float]) -> Iterator[None]:
 
 
 def prepare_library() -> None:
-    """Checks the library, and installs our journal and our clock in it. May be called repeatedly."""
-    check_library()
+    """Checks the version of `pysyncobj`, and makes it use our storage (`Journal`) and our clock. May be called repeatedly."""
+    check_library_checksums()
     install_in_library(library)
     library.monotonicTime = _now
 
@@ -150,11 +152,11 @@ class Engine(SyncObj):  # type: ignore[misc]
 
     @property
     def timings(self) -> Timings:
-        """The timings in use now."""
+        """The protocol's timeouts that are in use now. They grow if the managers respond slowly."""
         return self.adaptive.timings
 
     def adjust_timings(self) -> None:
-        """Adapts the timings to the delays that were measured recently."""
+        """Adapts the protocol's timeouts to the recent response times of the other managers."""
         others = [node.id for node in self.voter_nodes & self.connected]
         if self.adaptive.adjust(others, (len(self.voter_nodes) + 1) // 2):
             log.info(
@@ -223,7 +225,7 @@ class Engine(SyncObj):  # type: ignore[misc]
 
     @property
     def voter_nodes(self) -> set[MemberNode]:
-        """The other voters."""
+        """The members that have a vote, except this one."""
         return self._SyncObj__otherNodes  # type: ignore[no-any-return]
 
     @property
@@ -255,7 +257,7 @@ class Engine(SyncObj):  # type: ignore[misc]
         return self._SyncObj__lastResponseTime  # type: ignore[no-any-return]
 
     def waiting_proposals(self) -> dict[int, list[tuple[int, Any]]]:
-        """The proposals that wait for the commit of each log index, each with the term in which it was appended."""
+        """The writes whose callers wait for their commit, by log index, each with the term in which it was appended."""
         return self._SyncObj__commandsWaitingCommit  # type: ignore[no-any-return]
 
     def command_queue(self) -> Any:

@@ -13,14 +13,14 @@ _MAX_BATCH_BYTES = 64 << 20  # of one message or bundle; a larger one is refused
 
 
 def frames(messages: list[pb.RaftMessage]) -> Iterator[pb.RaftFrame]:
-    """Packs a bundle of messages into frames."""
+    """Serialises the messages together, and cuts the result into frames of at most FRAME_BYTES."""
     data = pb.RaftBatch(messages=messages).SerializeToString()
     for start in range(0, len(data), FRAME_BYTES):
         end = start + FRAME_BYTES
         yield pb.RaftFrame(fragment=data[start:end], more=end < len(data))
 
 
-class Reassembly:
+class MessageReassembler:
     """Puts frames back together into messages."""
 
     def __init__(self) -> None:
@@ -32,7 +32,7 @@ class Reassembly:
         self._fragments.append(frame.fragment)
         self._size += len(frame.fragment)
         if self._size > _MAX_BATCH_BYTES:
-            raise InvalidArgument(f"a Raft message exceeds {_MAX_BATCH_BYTES} bytes")
+            raise InvalidArgument(f"refused a Raft message of more than {_MAX_BATCH_BYTES} bytes from another manager")
         if frame.more:
             return []
         data = self._fragments[0] if len(self._fragments) == 1 else b"".join(self._fragments)

@@ -36,7 +36,7 @@ def choose_new_leader(voters: Sequence[Voter], leader: str) -> str | None:
 
 
 def why_no_majority_can_write(voters: Sequence[Voter]) -> str:
-    """Why full disks keep every majority from storing a write now. Empty if they do not."""
+    """The error message if full disks leave too few voters for a majority that can store a write. Otherwise empty."""
     full = [voter for voter in voters if voter.answers and voter.full]
     if not full or sum(voter.can_write for voter in voters) * 2 > len(voters):
         return ""

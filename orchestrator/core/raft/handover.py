@@ -3,6 +3,8 @@
 During a handover the leader accepts no commands: they stay queued until it has ended. If the leader's disk has no room
 for a write, the write waits until another member leads, and its caller is redirected there. `full_disks` chooses that
 member, or decides that the write must fail.
+
+The *tick thread* is the thread that runs the Raft protocol.
 """
 
 import logging
@@ -60,7 +62,7 @@ class Handover(Compaction):
     ) -> None:
         """Hands leadership to a voter that has caught up. `done` gets None on success, or an error."""
         if self.role is not RaftRole.LEADER:
-            done(Unavailable("this manager is not the leader"))
+            done(Unavailable("this manager is not the leader, so it cannot hand leadership over; try again"))
             return
         if self._transfer is not None:
             done(FailedPrecondition("the leader is already handing over to another manager; try again in a moment"))
@@ -89,8 +91,8 @@ class Handover(Compaction):
         now = self.clock()
         if now > (transfer.until if transfer.takeover_deadline is None else transfer.takeover_deadline):
             self._transfer = None
-            self._fail_held_writes(handed_over=False)
-            transfer.done(Unavailable(f"manager {transfer.target.id} did not take over leadership in time"))
+            self._fail_writes_waiting_for_handover(handed_over=False)
+            transfer.done(Unavailable(f"manager {transfer.target.id} did not take over leadership in time; try again"))
         elif transfer.takeover_deadline is None and self.match_index.get(transfer.target, 0) == self.last_index:
             transfer.takeover_deadline = min(transfer.until, now + self.timings.election_max * _TAKE_OVER_ELECTIONS)
             self.send_message(transfer.target.id, pb.RaftMessage(timeout_now=pb.TimeoutNow(term=self.term)))
@@ -100,7 +102,7 @@ class Handover(Compaction):
         if self._transfer is not None:
             transfer, self._transfer = self._transfer, None
             transfer.done(None)
-        self._fail_held_writes(handed_over=True)
+        self._fail_writes_waiting_for_handover(handed_over=True)
 
     # ---- full disks
 
@@ -124,14 +126,16 @@ class Handover(Compaction):
         else:
             self._held.append((proposal, error))
 
-    def _fail_held_writes(self, *, handed_over: bool) -> None:
+    def _fail_writes_waiting_for_handover(self, *, handed_over: bool) -> None:
         """Fails the writes that waited for a handover: with NotLeader if it succeeded, and otherwise with DiskFull."""
         held, self._held = self._held, []
         if held and not handed_over:
             self._no_hand_over_before = self.clock() + full_disks.RETRY
         for proposal, error in held:
             proposal.end(
-                NotLeader("this manager handed leadership over; nothing was written") if handed_over else error
+                NotLeader("this manager handed leadership over; nothing was written, try again")
+                if handed_over
+                else error
             )
 
     def _voters_with_disk_state(self) -> list[full_disks.Voter]:

@@ -4,7 +4,7 @@ These rules fix the defects E, F, G and J of `pysyncobj` (see docs/internals/raf
 
 1. The journal is append-only. A truncation is a record and overwrites nothing. Old segments are removed whole, oldest
    first. So a crash between any two writes leaves a readable journal.
-2. A record is durable only after `sync` has returned. `entries_synced` is the last durable entry. The core checks
+2. A record is durable only after `sync` has returned. `entries_synced` is the last durable entry. The protocol checks
    `hard_state_dirty` at each send, so the term and the vote are durable before a message reveals them.
 3. A tail that was never synced is cut off. Any other unreadable record is an error that names the file and the byte.
 4. Space is allocated before it is used: `reserve` raises DiskFull before anything has changed. A margin stays free for
@@ -88,7 +88,9 @@ class Journal(LibraryJournal):  # type: ignore[misc]
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         if self._entries and idx != self._entries[-1][1] + 1:
-            raise InternalError(f"entry {idx} cannot follow entry {self._entries[-1][1]}")
+            raise InternalError(
+                f"the Raft log was told to append entry {idx} after entry {self._entries[-1][1]}; this is a bug"
+            )
         self._entries.append((command, idx, term))
         self.bytes_in_memory += len(command)
         self._queue_record(Kind.ENTRY, command, idx, term)
@@ -99,7 +101,9 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         if entryFrom >= len(self._entries):
             return
         if entryFrom < 1:
-            raise InternalError("the base of the log cannot be truncated")
+            raise InternalError(
+                "the Raft log was told to drop its first entry, which is already applied; this is a bug"
+            )
         index = self._entries[entryFrom][1]
         self.bytes_in_memory -= sum(len(entry[0]) for entry in self._entries[entryFrom:])
         del self._entries[entryFrom:]
@@ -115,7 +119,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._remove_obsolete_segments()
 
     def clear(self) -> None:
-        raise InternalError("the log is never cleared; a snapshot replaces it by `reset`")
+        raise InternalError("the Raft log was told to drop all its entries; this is a bug")
 
     @overload
     def __getitem__(self, item: int) -> Entry: ...
@@ -147,7 +151,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         return self._voted_for
 
     def onOneSecondTimer(self) -> None:
-        """Records the commit index with the next sync. It is only a hint that saves work after a restart."""
+        """Allocates spare disk space, and queues a record of the commit index, which only saves work after a restart."""
         self._allocate_spare_space()
         if self._commit_index > self._stored_commit_index and self.has_room_for_vote():
             self._stored_commit_index = self._commit_index
@@ -184,7 +188,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._hard_state_dirty = False
         self.entries_synced = self._entries[-1][1]
         if self._offset >= max(SEGMENT_BYTES, self._retry_roll_at):
-            self._roll_segment()
+            self._switch_to_new_segment()
 
     def reserve(self, payload_bytes: int, records: int = 1) -> None:
         """Allocates space for `records` records with `payload_bytes` in all, plus a margin for terms and votes.
@@ -202,14 +206,14 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         return True
 
     def reset(self, index: int, term: int, configuration: pb.RaftConfiguration) -> None:
-        """Empties the log, and restarts it after a snapshot that ends at entry `index` and is already synced."""
+        """Drops all entries, so that the log continues after `index`. A synced snapshot must cover the state up to there."""
         self._entries = [(NO_OP, index, term)]
         self.bytes_in_memory = 1
         self._commit_index = max(self._commit_index, index)
         self.base_configuration = configuration
         self._queue_record(Kind.RESET, self._build_checkpoint(configuration).SerializeToString(), index, term)
         self.sync()
-        self._roll_segment()
+        self._switch_to_new_segment()
         self._remove_obsolete_segments()
 
     def align_with_snapshot(self, index: int, term: int, configuration: pb.RaftConfiguration, keep: int) -> None:
@@ -221,13 +225,13 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         """
         if self.created:
             raise JournalDamaged(
-                f"there is a snapshot of entry {index}, but no journal beside it; repeat the restore where one was "
-                "interrupted, otherwise remove this manager from the swarm and let it join again"
+                f"this manager has a Raft snapshot of entry {index}, but no journal beside it; if a restore was "
+                "interrupted, repeat it, otherwise remove this manager from the swarm and let it join again"
             )
         first, last = self._entries[0][1], self._entries[-1][1]
         if index < first:
             raise JournalDamaged(
-                f"the journal begins at entry {first}, but the newest snapshot ends at {index}; a snapshot file is "
+                f"the Raft log begins at entry {first}, but the newest snapshot ends at {index}; a snapshot file is "
                 "missing: remove this manager and let it join again"
             )
         if index > last or self._entries[index - first][2] != term:
@@ -243,7 +247,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         Called after a snapshot is stored, so that the current segment can be removed later."""
         if self._offset > _SMALL_SEGMENT:
             self.sync()
-            self._roll_segment()
+            self._switch_to_new_segment()
 
     # ---- writing
 
@@ -324,7 +328,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             # Make the removal durable. The current segment continues with the sequence number in this file's name. If
             # the file came back after a power loss, records would seem to be missing.
             self._directory.sync()
-            raise DiskFull("the disk that holds the journal is full; free some space") from error
+            raise DiskFull("the disk that holds this manager's Raft log is full; free some space") from error
         if self._file is not None:
             self._file.truncate(self._offset)  # unused zeros; harmless if a crash keeps them
             self._file.close()
@@ -332,7 +336,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._next_sequence, self._synced_sequence = sequence + 1, sequence
         self._segments.append(Segment(name))
 
-    def _roll_segment(self) -> None:
+    def _switch_to_new_segment(self) -> None:
         """Starts a new segment if the disk has room for one, and frees the unused space of the old one."""
         assert self._file is not None and not self._pending
         try:
@@ -340,7 +344,9 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             self._retry_roll_at = 0
         except DiskFull:
             self._retry_roll_at = self._offset + min(ALLOCATION_STEP, self._spare_bytes)
-            log.warning("no room for a new journal segment; the current one stays in use")
+            log.warning(
+                "the disk has no room for a new file of the Raft log, so the current one stays in use; free some space"
+            )
 
     def _remove_obsolete_segments(self) -> None:
         """Removes the oldest segment files if a snapshot has replaced all their entries."""
@@ -359,7 +365,11 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         file = self._directory.open(name)
         size = file.size()
         if scan.data.count(0, scan.end) < len(scan.data) - scan.end:
-            log.warning("journal %s: an unfinished tail of %d bytes was cut off", name, size - scan.end)
+            log.warning(
+                "Raft log %s: dropped %d bytes that a crash left half written; no confirmed write is lost",
+                name,
+                size - scan.end,
+            )
         # Overwrite the tail with zeros and sync them: an old record must not reappear behind new ones.
         file.truncate(scan.end)
         try:

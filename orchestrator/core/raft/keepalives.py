@@ -23,7 +23,7 @@ class _PendingSync:
 
 
 class KeepaliveSender:
-    """Sends keepalives from its own thread while the protocol's thread waits for the disk, between `begin` and `end`."""
+    """Sends keepalives from its own thread while the protocol's thread waits for a disk sync."""
 
     def __init__(
         self, transmit: Callable[[str, pb.RaftMessage], bool], period: float, clock: Callable[[], float]
@@ -44,11 +44,11 @@ class KeepaliveSender:
         self._stopping.set()
         self._has_work.set()
 
-    def begin(self, peers: Sequence[str], message: pb.RaftMessage) -> None:
+    def disk_sync_started(self, peers: Sequence[str], message: pb.RaftMessage) -> None:
         self._held = _PendingSync(peers, message, self._clock())
         self._has_work.set()
 
-    def end(self) -> None:
+    def disk_sync_ended(self) -> None:
         self._held = None
 
     def _run(self) -> None:
@@ -59,7 +59,7 @@ class KeepaliveSender:
                 self._has_work.set()
 
     def send_keepalives(self) -> None:
-        """Sends one message to each peer if the tick thread has been blocked for longer than the period."""
+        """Sends each peer a keepalive if a disk sync has lasted for at least one period, and at most MAX_KEEPALIVE_SECONDS."""
         held = self._held
         if held is None or not self._period <= self._clock() - held.since <= MAX_KEEPALIVE_SECONDS:
             return

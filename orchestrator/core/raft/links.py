@@ -1,4 +1,6 @@
-"""The network as the core sees it. `transport` implements it with gRPC, the tests with a simulated network.
+"""The network as the Raft protocol (`Core`) sees it. A *link* is the connection to one other member.
+
+`transport` implements it with gRPC, the tests with a simulated network.
 
 An implementation delivers messages in order in each direction, each at most once, and reports losses as `link_down`.
 All events are handled on the *tick thread*, which runs the protocol; other threads only call `post`.
@@ -44,7 +46,7 @@ class Receiver(Protocol):
 class Links(Transport):  # type: ignore[misc]
     """Base class of the transports.
 
-    The library uses it as its own transport, but only for requests for votes. `send` translates these.
+    The library `pysyncobj` uses it as its own transport, but only for requests for votes. `send` translates these.
     """
 
     def __init__(self) -> None:
@@ -62,10 +64,12 @@ class Links(Transport):  # type: ignore[misc]
         then diverged from ours. `requested_log_id` is the id of the log that the call is for.
         """
         if node_id in self.lost:
-            raise PermissionDenied(f"the swarm was recovered without manager {node_id}")
+            raise PermissionDenied(
+                f"the swarm was recovered without manager {node_id}, which must leave it and join again"
+            )
         if not membership.is_same_log(requested_log_id, self.log_id):
             raise FailedPrecondition(
-                "this manager has started a new Raft log, but the call was meant for its previous log"
+                "this manager has lost its Raft log and started a new one; it refuses calls for the old one"
             )
 
     # ---- the library's side
@@ -85,7 +89,7 @@ class Links(Transport):  # type: ignore[misc]
         raise NotImplementedError
 
     def disconnect(self, node_id: str) -> None:
-        """Closes the link."""
+        """Closes the link to a member, and does not reopen it."""
         raise NotImplementedError
 
     def transmit(self, node_id: str, message: pb.RaftMessage) -> bool:

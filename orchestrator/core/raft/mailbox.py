@@ -38,9 +38,13 @@ class Mailbox:
             try:
                 action(*arguments)
             except Exception:
-                log.exception("a callback of the replicated log failed")  # the other actions still run
+                log.exception(
+                    "a callback for a Raft event failed because of a bug; the manager continues"
+                )  # the other actions still run
 
-    async def call(self, ask: Callable[[Callable[[Any], None]], None], timeout: float, otherwise: str) -> Any:
+    async def wait_for_callback(
+        self, ask: Callable[[Callable[[Any], None]], None], timeout: float, otherwise: str
+    ) -> Any:
         """Calls `ask` with a callback, and returns the value that any thread passes to that callback.
 
         Raises Unavailable with the message `otherwise` if no value comes within `timeout` seconds.

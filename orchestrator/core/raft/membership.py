@@ -15,6 +15,8 @@ appended. If its entry is truncated, the previous one is in force again. Each ch
   starts a new log, it is a new member: the old one must be removed first.
 
 The functions are pure. `ConfigurationHistory` remembers which entry holds which configuration.
+
+A *log id* is a random id that a manager gives to its log when it starts a new one.
 """
 
 from collections.abc import Iterable
@@ -51,7 +53,7 @@ def member(configuration: pb.RaftConfiguration, node_id: str) -> pb.RaftMember |
 
 
 def is_same_log(one: str, other: str) -> bool:
-    """Whether two log ids can mean the same log. An empty id stands for any log."""
+    """Whether two log ids can mean the same log. An empty id is unknown, and matches any log."""
     return not one or not other or one == other
 
 
@@ -80,7 +82,7 @@ def with_learner(configuration: pb.RaftConfiguration, new: Member) -> pb.RaftCon
         present.address, present.log_id = new.address, new.log_id
     else:
         raise FailedPrecondition(
-            f"manager {new.node_id} has started a new Raft log, but is still a member with its previous log; try again"
+            f"manager {new.node_id} has lost its Raft log, and its old membership is not removed yet; try again"
         )
     return changed
 
@@ -96,7 +98,7 @@ def with_learner_promoted(configuration: pb.RaftConfiguration, node_id: str) -> 
     changed = _copy_configuration(configuration)
     present = member(changed, node_id)
     if present is None:
-        raise NotFound(f"manager {node_id} is not a member of the Raft log")
+        raise NotFound(f"node {node_id} is not one of the swarm's managers")
     present.learner = False
     return changed
 
@@ -107,7 +109,7 @@ def without_member(
     """Removes a member. Raises NotFound, or FailedPrecondition if the remaining members would have no quorum."""
     gone = member(configuration, node_id)
     if gone is None:
-        raise NotFound(f"manager {node_id} is not a member of the Raft log")
+        raise NotFound(f"node {node_id} is not one of the swarm's managers")
     changed = _copy_configuration(configuration)
     changed.members.remove(gone)
     if not gone.learner:

@@ -1,4 +1,4 @@
-"""`RaftNode`: a member of the log, for the manager's asyncio code.
+"""`RaftNode`: this manager's Raft member, for the manager's asyncio code.
 
 The protocol (`Core`) runs on its own thread, the *tick thread*. `RaftNode` passes calls to it as events or queued proposals,
 and responses come back through a `Mailbox`. Every call has a deadline. The error of a write says whether it may still happen.
@@ -47,7 +47,7 @@ from orchestrator.core.raft.sealing import sealer_from
 from orchestrator.core.raft.service import RaftService
 from orchestrator.core.raft.snapshots import SnapshotStore
 from orchestrator.core.raft.stalls import StallWatch
-from orchestrator.core.raft.status import member_of, responding_members, status_of
+from orchestrator.core.raft.status import connected_and_responding_ids, member_of, status_of
 from orchestrator.core.raft.transport import GrpcLinks
 
 log = logging.getLogger(__name__)
@@ -101,7 +101,8 @@ class RaftNode(Consensus):
     async def start(self, check: CheckStored | None = None) -> None:
         """Loads the stored state, and starts to take part in the consensus.
 
-        `check` runs before this member takes part, and may raise. The state machine then has only the snapshot."""
+        `check` runs before this member takes part, and may raise. At that time the state machine has been restored
+        from the newest snapshot, but no later entry is applied yet."""
         self._mailbox.open()
         sys.setswitchinterval(_SWITCH_INTERVAL)
         core = await asyncio.to_thread(self._load_core)
@@ -184,8 +185,12 @@ class RaftNode(Consensus):
                 if not core.is_follower_with_full_disk():
                     self._stalls.record_progress()
         except Exception as error:
-            failure = error if isinstance(error, SwarmError) else InternalError(f"the replicated log stopped: {error}")
-            log.error("this manager's Raft member stopped: %s", error, exc_info=isinstance(failure, InternalError))
+            failure = error if isinstance(error, SwarmError) else InternalError(f"the Raft protocol failed: {error}")
+            log.error(
+                "this manager has stopped taking part in Raft after a fatal error: %s",
+                error,
+                exc_info=isinstance(failure, InternalError),
+            )
             self.failure = failure
             self._mailbox.post(self._report_failure, failure)
         finally:
@@ -211,21 +216,21 @@ class RaftNode(Consensus):
     # ---- from the tick thread to the event loop
 
     def disk_sync_started(self, peers: list[str], message: pb.RaftMessage) -> None:
-        """Starts the keepalives to `peers` while the tick thread waits for the disk. Called by the core on the tick thread."""
-        self._keepalives.begin(peers, message)
+        """Starts the keepalives to `peers` while the tick thread waits for the disk. Called on the tick thread."""
+        self._keepalives.disk_sync_started(peers, message)
 
     def disk_sync_ended(self) -> None:
-        """Stops the keepalives, because the disk has responded. Called by the core on the tick thread."""
-        self._keepalives.end()
+        """Stops the keepalives, because the disk has responded. Called on the tick thread."""
+        self._keepalives.disk_sync_ended()
 
     def leadership_changed(self, leadership: Leadership) -> None:
         """Tells the event loop that the term, the leader or this member's role has changed. Called on the tick thread."""
         self._mailbox.post(self._set_leadership, leadership)
 
     def configuration_changed(self, configuration: pb.RaftConfiguration) -> None:
-        """Passes the new configuration to the event loop, and tells the links which members a recovery has excluded.
+        """Passes the new list of members to the event loop, and refuses calls from those that a recovery has excluded.
 
-        Called by the core on the tick thread.
+        Called on the tick thread.
         """
         self._links.lost = frozenset(configuration.lost)
         self._mailbox.post(self._set_configuration, configuration)
@@ -314,7 +319,7 @@ class RaftNode(Consensus):
 
     async def read_barrier(self, *, timeout: float) -> int:
         core = self._running_core()
-        index = core.single_voter_read_index() or await self._mailbox.call(
+        index = core.single_voter_read_index() or await self._mailbox.wait_for_callback(
             lambda done: self._links.post(core.read, done),
             timeout,
             "no majority of managers confirmed in time that this one still leads; repeat later",
@@ -357,10 +362,10 @@ class RaftNode(Consensus):
 
     async def transfer_leadership(self, node_id: str | None, *, timeout: float) -> None:
         core = self._running_core()
-        refused = await self._mailbox.call(
+        refused = await self._mailbox.wait_for_callback(
             lambda done: self._links.post(core.transfer_leadership, node_id, timeout, done),
             timeout + 1.0,
-            "leadership was not handed over in time",
+            "no other manager took over leadership in time; try again",
         )
         if refused is not None:
             raise refused
@@ -375,7 +380,7 @@ class RaftNode(Consensus):
         """Calls `callback` whenever the members change, or one of them announces a new address."""
         self._on_members.append(callback)
 
-    def move(self, address: str) -> None:
+    def change_own_address(self, address: str) -> None:
         """Changes this member's own address, and reconnects.
 
         The log gets the new address only through `add_member` or `join_cluster`.
@@ -386,7 +391,7 @@ class RaftNode(Consensus):
     def try_announced_address(self, member: Member) -> None:
         """Tries to reach a member at the new address that it has announced, before the log records that address.
 
-        Without this member, there may be no majority to record it.
+        Waiting for the log could take forever: without that member, there may be no majority to record its address.
         """
         if membership.has_other_address(self._configuration, member):
             self._links.post(self._links.try_address, member.node_id, member.address)
@@ -397,7 +402,7 @@ class RaftNode(Consensus):
         return node_id in membership.voters(self._configuration)
 
     async def add_member(self, member: Member, *, timeout: float) -> None:
-        """Adds a member as a learner, or updates its address, and waits until it is a voter.
+        """Adds a member without a vote, or updates its address, and waits until it has caught up and may vote.
 
         `Consensus.add_member` lists the errors.
         """
@@ -429,7 +434,7 @@ class RaftNode(Consensus):
             return
         core = self._running_core()
         await self._commit_configuration_change(
-            lambda now: membership.without_member(now, node_id, responding_members(core)), timeout
+            lambda now: membership.without_member(now, node_id, connected_and_responding_ids(core)), timeout
         )
 
     def _other_members(self) -> list[Member]:
@@ -445,10 +450,10 @@ class RaftNode(Consensus):
     async def save_snapshot(self, path: Path, *, timeout: float) -> SnapshotSummary:
         """Writes the applied state to a file on this host, without pausing the log. Raises AlreadyExists, DiskFull."""
         core = self._running_core()
-        view = await self._mailbox.call(
+        view = await self._mailbox.wait_for_callback(
             lambda done: self._links.post(lambda: done(core.capture_applied_state())),
             timeout,
-            "the snapshot could not be taken in time",
+            "the manager did not take the snapshot of the swarm's state in time; try again",
         )
         return await asyncio.to_thread(export, path, *view)
 
@@ -467,4 +472,4 @@ def _yield_cpu() -> None:
 
 
 def _wake_tick_thread() -> None:
-    """Wakes the tick thread."""
+    """Does nothing. Posting any action to the tick thread ends its wait for events."""

@@ -20,7 +20,7 @@ Outcome = Committed | SwarmError
 
 
 class Stage(enum.Enum):
-    """How far a proposal has come."""
+    """Whether a proposal is still queued, is in the leader's log, or has been answered."""
 
     QUEUED = enum.auto()  # not in any log
     APPENDED = enum.auto()  # in the log of the leader that took it
@@ -40,8 +40,8 @@ class Proposal:
         self._answer = answer
         self._lock = threading.Lock()
 
-    def begin(self) -> bool:
-        """Marks the proposal as appended, just before its command is. False if the caller has given up."""
+    def mark_appended(self) -> bool:
+        """Call this just before appending the command to the log. False if the caller has given up: do not append it then."""
         with self._lock:
             if self.stage is not Stage.QUEUED:
                 return False

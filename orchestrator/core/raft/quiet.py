@@ -6,9 +6,11 @@ On both sides, timeouts start only after the pause.
 
 A pause would delay the election after a cut link. So a follower that waits for the leader calls `check_leader`: all members
 end the pause, and a live leader sends a heartbeat at once. A request for votes and a closed connection end it too.
-The dispatchers of the managers exchange heartbeats anyway, and check the leader if one is late.
+Outside Raft, the managers exchange other heartbeats anyway, and call `check_leader` if one of these is late.
 
 Only timeouts change. Commits and reads still need responses from a majority, so safety does not depend on this module.
+
+The *tick thread* is the thread that runs the Raft protocol.
 """
 
 import math
@@ -50,7 +52,10 @@ class HeartbeatPauses(Commands):
         super()._SyncObj__sendAppendEntries()
 
     def _are_all_peers_up_to_date(self, *, responded_after: int = 0) -> bool:
-        """Whether the whole log is committed, and each connected peer has it and has answered a message after the given one."""
+        """Whether the whole log is committed, and all connected peers have it.
+
+        Each must also have answered a message whose sequence number is above `responded_after`.
+        """
         return self.commit_index == self.last_index and all(
             (progress := self.progress.get(node.id)) is not None
             and progress.acknowledged > responded_after
@@ -58,7 +63,7 @@ class HeartbeatPauses(Commands):
             for node in self.connected
         )
 
-    def _begin_pause(self) -> None:
+    def _begin_heartbeat_pause(self) -> None:
         """Begins the pause that the last heartbeats announced, if all members have responded to them."""
         sequence, sent = self._round
         if self.pause and self._is_connected_to_majority() and self._are_all_peers_up_to_date(responded_after=sequence):
@@ -93,9 +98,9 @@ class HeartbeatPauses(Commands):
         if self.paused_until:
             for node in self.voter_nodes - {self.leader_node}:
                 self._send_check_leader(node)
-            self.end_pause()
+            self.end_heartbeat_pause()
 
-    def end_pause(self) -> None:
+    def end_heartbeat_pause(self) -> None:
         """Ends a pause of the heartbeats. A leader sends the next one at once, and a follower asks its leader for it."""
         if not self.paused_until:
             return
@@ -109,7 +114,7 @@ class HeartbeatPauses(Commands):
                 self._send_check_leader(self.leader_node)
 
     def _send_check_leader(self, node: MemberNode) -> None:
-        """Sends `CheckLeader` to a member.
+        """Tells a member to end its pause of the heartbeats.
 
         It bypasses `send_message`, because there is no response whose delay could be measured."""
         self.links.transmit(node.id, pb.RaftMessage(check_leader=pb.CheckLeader()))

@@ -32,7 +32,7 @@ class PendingReads:
 
     @property
     def has_new_reads(self) -> bool:
-        """Whether some reads still need `request_confirmation`."""
+        """Whether reads have arrived for which the leader has not yet asked a majority to confirm that it still leads."""
         return bool(self._new)
 
     def request_confirmation(self, next_sequence: int, commit_index: int) -> None:

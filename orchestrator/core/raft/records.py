@@ -1,4 +1,4 @@
-"""The binary format of journal records, and how a *segment*, one file of the journal, is read after a crash.
+"""The binary format of the journal (the Raft log on disk), and how a *segment*, one of its files, is read after a crash.
 
 Each record has a checksum, a sequence number without gaps, and the highest sequence number that was synced when it was
 written. The last one separates two cases. A *torn tail* was never synced, so nothing in it was acknowledged, and it is
@@ -24,7 +24,7 @@ _ALIGNMENT = 8
 
 
 class Kind(enum.IntEnum):
-    """The kinds of records."""
+    """What a journal record stores, such as a log entry, a vote or a truncation."""
 
     CHECKPOINT = 1  # first record of each segment: summarises the earlier segments
     ENTRY = 2
@@ -91,7 +91,7 @@ def _decode(data: bytes | memoryview, offset: int) -> JournalRecord | None:
     ):
         return None
     if schema > SCHEMA or kind not in Kind.__members__.values():
-        raise UnknownSchema(f"record {sequence} has schema {schema} and kind {kind}; this version knows up to {SCHEMA}")
+        raise UnknownSchema(f"a newer version of swarmctl wrote record {sequence} (schema {schema}, kind {kind})")
     return JournalRecord(
         Kind(kind), sequence, synced, index, term, bytes(data[offset + HEADER_BYTES : end]), bool(sealed)
     )

@@ -66,7 +66,9 @@ def force_new_cluster(
             journal.align_with_snapshot(snapshot.index, snapshot.term, snapshot.configuration, keep=snapshot.index)
         current = _newest_configuration(journal, snapshot)
         if membership.member(current, member.node_id) is None:
-            raise FailedPrecondition(f"node {member.node_id} was not a manager of this log; recover on one that was")
+            raise FailedPrecondition(
+                f"node {member.node_id} is not a manager in the stored Raft log; recover on a host that was a manager"
+            )
         lost = [m for m in current.members if m.node_id != member.node_id]
         found = RecoveryResult(
             last_index=journal[-1][1],
@@ -138,7 +140,7 @@ def inspect(path: Path) -> SnapshotSummary:
         size = sum(len(chunk) for chunk in store.chunks(snapshot))
     except SnapshotDamaged as error:  # not this manager's fault: the user chose the file
         raise InvalidArgument(
-            f"{path} is not the snapshot of a swarm, or it is damaged ({error.what}); take a file that "
+            f"{path} is not the snapshot of a swarm, or it is damaged ({error.what}); use a file that "
             "`swarmctl swarm snapshot save` wrote"
         ) from error
     return SnapshotSummary(snapshot.index, snapshot.term, _members_of(snapshot.configuration), size)

@@ -1,4 +1,4 @@
-"""Rebuilds the log, the term and the vote from the journal's files, which are called *segments*."""
+"""Rebuilds the log, the term and the vote from the *journal*, their records on disk. Its files are *segments*."""
 
 from collections import deque
 from dataclasses import dataclass, field, replace
@@ -18,7 +18,7 @@ SUFFIX = ".journal"
 
 
 class JournalDamaged(InternalError):
-    """The journal cannot be trusted, so the member must not take part."""
+    """The journal is damaged or in a newer format, so this manager must not take part in Raft."""
 
 
 @dataclass
@@ -43,7 +43,7 @@ class Replay:
     base_configuration: pb.RaftConfiguration = field(default_factory=pb.RaftConfiguration)
 
     def read(self) -> SegmentScan | None:
-        """Reads all segments. Returns the scan of the last one, or None if there are none."""
+        """Applies the records of all segments. Returns the scan of the last one, which says where it ends, or None."""
         names = [name for name in self.directory.names() if name.endswith(SUFFIX)]
         data = b""
         scan: SegmentScan | None = None
@@ -87,7 +87,7 @@ class Replay:
             try:
                 record = replace(record, payload=open_sealed(self.sealer, record.payload, record.context))
             except DecryptionFailed as error:
-                raise FailedPrecondition(f"journal {name}: {error}") from error
+                raise FailedPrecondition(f"the Raft log {name} cannot be read: {error}") from error
         match record.kind:
             case Kind.ENTRY:
                 if self.entries and record.index != self.entries[-1][1] + 1:

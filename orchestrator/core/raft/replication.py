@@ -10,6 +10,8 @@ the last index that is known to match, and their responses confirm for reads tha
 
 A follower changes its log only from the first entry that differs from the leader's. It acknowledges only what it has
 compared *and* synced, so responses wait for the end of the tick. It commits no further than what this message verified.
+
+The *tick thread* runs the Raft protocol, and a *tick* is one pass of its loop.
 """
 
 import logging
@@ -43,7 +45,7 @@ _SNAPSHOT_RETRY = 2.0  # seconds until the next attempt if the member shows no s
 
 @dataclass(frozen=True)
 class _Batch:
-    """A batch that was sent and not acknowledged yet."""
+    """A batch of log entries that was sent to a peer and is not acknowledged yet."""
 
     sequence: int
     end: int  # its last entry
@@ -52,7 +54,7 @@ class _Batch:
 
 @dataclass
 class PeerProgress:
-    """What the leader knows about one peer."""
+    """How far the leader has replicated its log to one peer, and what is on its way there."""
 
     in_flight: deque[_Batch] = field(default_factory=deque)
     progressed: float = 0.0  # when its log last grew, or batches were last sent again
@@ -107,9 +109,9 @@ class Replication(Elections):
         self.commit_due_at, self._commit_sent = float("inf"), self.commit_index
         for node in self.peers():
             if node in self.connected:
-                self._send_to(node, now)
+                self._send_entries_or_heartbeat(node, now)
 
-    def _send_to(self, node: MemberNode, now: float) -> None:
+    def _send_entries_or_heartbeat(self, node: MemberNode, now: float) -> None:
         """Sends a peer its next batch of entries or a heartbeat, and starts a snapshot if the log lacks what the peer needs."""
         progress = self.progress.setdefault(node.id, PeerProgress())
         timeout = self.timings.election_max * _RESEND_ELECTIONS * 2 ** min(progress.resends, _MAX_DOUBLINGS)
@@ -118,7 +120,7 @@ class Replication(Elections):
             self._resend_lost_batches(node, progress)
         following, match = self.next_index[node], self.match_index.get(node, 0)
         if following <= self.base_index:
-            self._offer_snapshot(node, progress, now)
+            self._send_snapshot_if_due(node, progress, now)
         full = len(progress.in_flight) >= (1 if progress.probing else _MAX_IN_FLIGHT)
         nothing_new = following > self.last_index and (bool(progress.in_flight) or match == following - 1)
         self.sequence += 1
@@ -162,14 +164,17 @@ class Replication(Elections):
         self.next_index[node] = following
 
     def _fill_heartbeat(self, message: pb.AppendEntries, match: int) -> None:
-        """Makes `message` a heartbeat that names the peer's last matching entry, or only a keepalive if that is dropped."""
+        """Makes `message` a heartbeat that names entry `match`, the last one that the peer is known to share with us.
+
+        If our log no longer holds that entry, the message only shows that this leader is alive.
+        """
         known = self.entry(match)
         if known is None:
             message.presence_only = True
         else:
             message.previous_index, message.previous_term = known[1], known[2]
 
-    def _offer_snapshot(self, node: MemberNode, progress: PeerProgress, now: float) -> None:
+    def _send_snapshot_if_due(self, node: MemberNode, progress: PeerProgress, now: float) -> None:
         """Sends a snapshot, because the peer needs entries that the log has dropped."""
         if progress.transferring or now < progress.snapshot_not_before or self.snapshot is None:
             return
@@ -186,7 +191,7 @@ class Replication(Elections):
             if not delivered:
                 progress.snapshot_sent = 0
 
-    def slowest_member_index(self) -> int:
+    def last_index_of_slowest_member(self) -> int:
         """The last entry that every connected member has, or will have after installing the snapshot that it was sent.
 
         The log should keep the entries after it, because some member still needs them. If this member does not lead, or
@@ -228,7 +233,12 @@ class Replication(Elections):
         progress.acknowledged = max(progress.acknowledged, response.sequence)
         if response.disk_full != progress.disk_full:
             progress.disk_full = response.disk_full
-            log.warning("manager %s %s", node.id, "has no room on its disk" if response.disk_full else "has room again")
+            news = (
+                "has a full disk, and stores no writes until space is freed"
+                if response.disk_full
+                else "has disk space again"
+            )
+            log.warning("manager %s %s", node.id, news)
         if response.installing:
             progress.snapshot_not_before = self.clock() + _SNAPSHOT_RETRY
             progress.snapshot_sent = response.match_index  # perhaps the previous leader sent it
@@ -249,7 +259,7 @@ class Replication(Elections):
         if self.base_index < self.next_index[node] <= self.last_index:
             self.set_next_heartbeat(0.0)
         elif progress.commit_sent < min(self.commit_index, self.match_index.get(node, 0)):
-            self._send_commit_soon()
+            self._send_commit_index_soon()
 
     @staticmethod
     def _pop_answered_batches(progress: PeerProgress, sequence: int) -> int:
@@ -262,13 +272,13 @@ class Replication(Elections):
             end = progress.in_flight.popleft().end
         return end
 
-    def _is_commit_due(self) -> bool:
+    def _is_sending_commit_index_due(self) -> bool:
         """Whether to send the followers the commit index now."""
         if self.commit_index != self._commit_sent:
-            self._send_commit_soon()
+            self._send_commit_index_soon()
         return self.commit_due_at <= self.clock()
 
-    def _send_commit_soon(self) -> None:
+    def _send_commit_index_soon(self) -> None:
         self.commit_due_at = min(self.commit_due_at, self.clock() + _COMMIT_DELAY)
 
     # ---- the follower
@@ -279,13 +289,13 @@ class Replication(Elections):
             return
         if self.role is RaftRole.LEADER:
             raise CommittedEntryConflict(
-                f"manager {node.id} and this manager are both the leader of term {message.term}"
+                f"manager {node.id} and this one both lead term {message.term}, which is a bug; this manager stops"
             )
         self._follow_leader(node)
         if self.current_from is None and not message.presence_only:
             self.current_from = message.commit_index
         response = pb.AppendResponse(term=self.term, sequence=message.sequence)
-        if (installing := self.installing_index()) is not None:
+        if (installing := self.installing_snapshot_index()) is not None:
             response.installing, response.match_index = True, installing
         elif not message.presence_only:
             verified = self._accept_entries(message, response)
@@ -372,7 +382,7 @@ class Replication(Elections):
         if first <= self.last_index:
             if first <= self.commit_index:
                 raise CommittedEntryConflict(
-                    f"the leader's entry {first} contradicts a committed one; this manager stops"
+                    f"the leader's Raft entry {first} differs from a committed one, which is a bug; this manager stops"
                 )
             self.log_truncated(first)
             self.journal.deleteEntriesFrom(first - self.base_index)
@@ -388,7 +398,7 @@ class Replication(Elections):
             self.set_commit_index(index)
 
     def _send_queued_responses(self) -> None:
-        """Sends the waiting responses, because the journal is synced now."""
+        """Sends the responses that waited until the log was synced to the disk. Drops those of an earlier term."""
         if not self._responses:
             return
         responses, self._responses = self._responses, []

@@ -1,4 +1,7 @@
-"""Responses to one member, on the stream that it opened. The tick thread adds them, and the event loop sends them."""
+"""Queues the Raft responses to one member, for the gRPC stream that it opened.
+
+The *tick thread*, which runs the Raft protocol, adds them, and the event loop sends them.
+"""
 
 import asyncio
 import collections
@@ -28,7 +31,7 @@ class ResponseQueue:
                 self._loop.call_soon_threadsafe(self.changed.set)
         return True
 
-    def take(self) -> list[pb.RaftMessage]:
+    def take_messages(self) -> list[pb.RaftMessage]:
         """Returns the next messages to send. Called on the event loop."""
         self.changed.clear()
         self._scheduled = False

@@ -1,7 +1,7 @@
 """The server side of the transport, on the manager's event loop. Other members call it.
 
 The certificate of the connection identifies the caller, which must be a manager; see `Links.check_caller`. Requests go to
-the tick thread, and responses go back on the same stream. Only the newest stream of each member is used.
+the thread of the Raft protocol, and responses go back on the same stream. Only the newest stream of each member is used.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from swarm.identity.peers import peer_from_auth_context
 from swarm.v1 import raft_pb2 as pb
 from swarm.v1 import raft_pb2_grpc as rpc
 
-from orchestrator.core.raft.framing import RESPONSE_KINDS, Reassembly, frames
+from orchestrator.core.raft.framing import RESPONSE_KINDS, MessageReassembler, frames
 from orchestrator.core.raft.response_queue import ResponseQueue
 from orchestrator.core.raft.snapshots import file_name
 from orchestrator.core.raft.transport import GrpcLinks, requested_log_id
@@ -41,7 +41,7 @@ class RaftService(rpc.RaftServicer):
             yield pb.RaftFrame()
             while not session.replaced and not reading.done():
                 await session.changed.wait()
-                if taken := session.take():
+                if taken := session.take_messages():
                     for frame in frames(taken):
                         # Not `yield`, which would check the caller again for each response.
                         await context.write(frame)
@@ -52,14 +52,16 @@ class RaftService(rpc.RaftServicer):
             self._links.close_session(node_id, session)
 
     async def _read_requests(self, node_id: str, requests: AsyncIterator[pb.RaftFrame], session: ResponseQueue) -> None:
-        reassembly = Reassembly()
+        reassembly = MessageReassembler()
         try:
             async for frame in requests:
                 if frame.more:
                     self._links.post_peer_is_sending(node_id)
                 for message in reassembly.add(frame):
                     if message.WhichOneof("kind") in RESPONSE_KINDS:
-                        raise InvalidArgument("a Raft response arrived on the stream for requests")
+                        raise InvalidArgument(
+                            "a manager sent a Raft response on the stream for requests; this is a bug"
+                        )
                     self._links.post_message(node_id, message)
         finally:
             session.changed.set()
@@ -81,11 +83,15 @@ class RaftService(rpc.RaftServicer):
                     incoming = stack.enter_context(await _run_to_completion_in_thread(store.begin_file, name))
                 received += len(part.data)
                 if received > offer.size:
-                    raise InvalidArgument("the snapshot is longer than the leader announced")
+                    raise InvalidArgument(
+                        "the Raft snapshot was discarded, because it is longer than the leader announced"
+                    )
                 await _run_to_completion_in_thread(incoming.add, part.data)
                 raise_if_cancelled()
             if incoming is None or received != offer.size:
-                raise InvalidArgument("the snapshot is shorter than the leader announced")
+                raise InvalidArgument(
+                    "the Raft snapshot was discarded, because it is shorter than the leader announced"
+                )
             await _run_to_completion_in_thread(incoming.finish)
             raise_if_cancelled()
         self._links.post_snapshot(node_id, offer, file_name(offer.index, offer.index_term))

@@ -6,7 +6,7 @@ it blocks the protocol while it writes one (O).
 A file is a sequence of checksummed blocks: a header (schema, index, term, configuration), compressed pieces of the
 state, and an empty block that marks the end. It is written under a temporary name, synced, and then renamed. So a file
 with a final name is complete. If it is unreadable, the disk has damaged it: that is an error, never an empty state.
-Writing and sending run off the tick thread, which only takes the state machine's copy-on-write view.
+Writing and sending run in the background. The protocol's thread only takes the state machine's copy-on-write view.
 """
 
 import itertools
@@ -90,13 +90,13 @@ class SnapshotStore:
     def write(
         self, index: int, term: int, configuration: pb.RaftConfiguration, chunks: Iterable[bytes]
     ) -> SnapshotFile:
-        """Stores a snapshot and syncs it. This may take long, so do not call it on the tick thread. Raises DiskFull."""
+        """Stores a snapshot and syncs it. This may take long, so keep it off the protocol's thread. Raises DiskFull."""
         return self.write_as(file_name(index, term), index, term, configuration, chunks)
 
     def write_as(
         self, name: str, index: int, term: int, configuration: pb.RaftConfiguration, chunks: Iterable[bytes]
     ) -> SnapshotFile:
-        """Like `write`, but with any file name."""
+        """Stores a snapshot in the file `name`, and syncs it. Raises DiskFull."""
         header = pb.RaftSnapshotHeader(schema=SCHEMA, index=index, term=term, configuration=configuration)
         with self.begin_file(name) as incoming:
             incoming.add_block(_HEADER, header.SerializeToString())
@@ -107,9 +107,9 @@ class SnapshotStore:
             incoming.finish()
         return SnapshotFile(name, index, term, configuration)
 
-    def begin_file(self, name: str) -> IncomingSnapshot:
+    def begin_file(self, name: str) -> SnapshotFileWriter:
         """Starts a snapshot file under a temporary name. The file gets the name `name` only in `finish`."""
-        return IncomingSnapshot(self._directory, name, next(self._attempts), self._sealer)
+        return SnapshotFileWriter(self._directory, name, next(self._attempts), self._sealer)
 
     def verify_received(self, name: str) -> SnapshotFile:
         """Checks every block of a snapshot that came from another member. Raises SnapshotDamaged."""
@@ -132,7 +132,7 @@ class SnapshotStore:
             file.close()
 
     def _read_blocks(self, file: StoredFile, name: str) -> Iterator[tuple[int, bytes]]:
-        """All blocks, decrypted if necessary."""
+        """Yields the kind and the data of each block of a snapshot file, decrypted if necessary."""
         offset, number, kind = 0, 0, 0
         while kind != _END:
             kind, data, offset = self._read_block(file, name, offset)
@@ -140,7 +140,7 @@ class SnapshotStore:
                 try:
                     yield _STATE, open_sealed(self._sealer, data, _associated_data(number))
                 except DecryptionFailed as error:
-                    raise FailedPrecondition(f"snapshot {name}: {error}") from error
+                    raise FailedPrecondition(f"the Raft snapshot {name} cannot be read: {error}") from error
             else:
                 yield kind, data
             number += 1
@@ -176,8 +176,8 @@ class SnapshotStore:
             size += _BLOCK.size + length - (OVERHEAD_BYTES if kind == _SEALED else 0)
         return size
 
-    def remove_older(self, index: int) -> None:
-        """Removes snapshots that are older than `index`."""
+    def remove_older_than(self, index: int) -> None:
+        """Removes the snapshots that end before the log entry `index`."""
         for name in self._directory.names():
             if name.endswith(_SUFFIX) and int(name.partition("-")[0]) < index:
                 self._directory.remove(name)
@@ -195,7 +195,7 @@ class SnapshotStore:
         header = pb.RaftSnapshotHeader.FromString(data)
         if header.schema > SCHEMA:
             raise InternalError(
-                f"snapshot {name} has schema {header.schema}, this version knows up to {SCHEMA}; "
+                f"a newer version of swarmctl wrote the Raft snapshot {name} (schema {header.schema}); "
                 "start this manager with the newer version"
             )
         return SnapshotFile(name, header.index, header.term, header.configuration)
@@ -214,8 +214,8 @@ class SnapshotStore:
         return kind, data, offset + _BLOCK.size + length
 
 
-class IncomingSnapshot:
-    """A snapshot file that is being written."""
+class SnapshotFileWriter:
+    """Writes one snapshot file under a temporary name. Leaving the `with` block before `finish` removes the file."""
 
     def __init__(self, directory: RaftDirectory, name: str, attempt: int, sealer: Sealer | None = None) -> None:
         self._directory = directory
@@ -229,7 +229,7 @@ class IncomingSnapshot:
         self._partial = bytearray()
 
     def add(self, data: bytes) -> None:
-        """Adds the next bytes of a transfer. Raises SnapshotDamaged if they are not valid blocks."""
+        """Adds the next bytes of a snapshot that the leader is sending. Raises SnapshotDamaged if they are not valid blocks."""
         self._partial += data
         while len(self._partial) >= _BLOCK.size:
             magic, kind, length, checksum = _BLOCK.unpack_from(self._partial)
@@ -267,7 +267,7 @@ class IncomingSnapshot:
         self._directory.rename(self._temporary, self._name)
         self._directory.sync()
 
-    def __enter__(self) -> IncomingSnapshot:
+    def __enter__(self) -> SnapshotFileWriter:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -1,4 +1,4 @@
-"""Builds the status of the Raft members, as this member sees them. Runs on the event loop, beside the tick thread."""
+"""Builds the status of the Raft members, as this member sees them. Runs on the event loop, not the protocol's thread."""
 
 from swarm.v1 import raft_pb2 as pb
 
@@ -38,7 +38,7 @@ def member_of(entry: pb.RaftMember) -> Member:
     return Member(entry.node_id, entry.address, entry.log_id)
 
 
-def responding_members(core: Core) -> frozenset[str]:
+def connected_and_responding_ids(core: Core) -> frozenset[str]:
     """The members that are connected and respond to this leader.
 
     A new leader assumes at first that all members respond, so the connection is checked too.

@@ -6,6 +6,9 @@ Each member opens one stream to every other member for its requests, and the res
 the client side, which runs on its own threads. So a leader's heartbeats go out even if its event loop is busy. The
 server side (`service`) runs on the manager's event loop. While that loop is blocked, `can_receive` is False, because
 silence then proves nothing. Snapshots use separate channels.
+
+A *link* is our stream to one member. The *tick thread* is the thread that runs the Raft protocol.
+A *log id* is the random id of a member's log, which changes if the member loses its log and starts a new one.
 """
 
 import asyncio
@@ -31,7 +34,7 @@ from swarm.v1 import raft_pb2 as pb
 from swarm.v1 import raft_pb2_grpc as rpc
 
 from orchestrator.core.raft.engine import MemberNode
-from orchestrator.core.raft.framing import BUNDLE_MESSAGES, RESPONSE_KINDS, Reassembly, frames
+from orchestrator.core.raft.framing import BUNDLE_MESSAGES, RESPONSE_KINDS, MessageReassembler, frames
 from orchestrator.core.raft.links import Links
 from orchestrator.core.raft.response_queue import ResponseQueue
 from orchestrator.core.raft.snapshots import SnapshotFile, SnapshotStore
@@ -102,7 +105,7 @@ class _Link:
                 was_up, error_text = False, str(error)
             except grpc.RpcError as error:
                 was_up, error_text = self.up, _describe_rpc_error(error)
-                self._transport.stop_if_history_was_cut(from_rpc(error))
+                self._transport.stop_if_left_out_of_recovery(from_rpc(error))
             except Exception as error:  # noqa: BLE001 – out of threads or file descriptors, which is temporary, so the link must retry
                 was_up, error_text = False, repr(error)
             if self.up:
@@ -118,10 +121,10 @@ class _Link:
         self._close_channel()
 
     def _run_stream(self) -> bool:
-        """Runs one stream from its opening to its end. True if it was usable."""
+        """Opens a stream to the member, and passes on its responses until it ends. True if the member ever responded."""
         channel = self._get_channel(self._transport.tls())
         outgoing = self._outgoing = queue.SimpleQueue()
-        reassembly = Reassembly()
+        reassembly = MessageReassembler()
         try:
             self._call = self._open_call(channel, outgoing)
             if self._stopping.is_set():  # `stop` may have come before there was a call to cancel
@@ -168,7 +171,7 @@ class _Link:
             self._channel = None
 
     def _outgoing_frames(self, outgoing: queue.SimpleQueue[pb.RaftMessage | None]) -> Iterator[pb.RaftFrame]:
-        """Sends the queued messages in bundles. gRPC asks for the next frame when the peer has read enough."""
+        """Yields the queued messages as frames, several at once. gRPC asks for the next frame when the peer has read enough."""
         while (message := outgoing.get()) is not None:
             bundle, size, last = [message], message.ByteSize(), False
             with contextlib.suppress(queue.Empty):
@@ -221,7 +224,7 @@ class GrpcLinks(Links):
             session.changed.set()
 
     def ping_event_loop(self) -> None:
-        """Measures whether the event loop runs. The tick thread calls this, so an idle loop needs no timer for it."""
+        """Schedules a callback to measure how late the event loop runs. The tick thread calls this, so no timer is needed."""
         now = self.clock.monotonic()
         if self._loop is not None and not self._is_pinging and now >= self._pinged_at + _PING_PERIOD:
             self._pinged_at, self._is_pinging = now, True
@@ -253,7 +256,7 @@ class GrpcLinks(Links):
             link.stop()
 
     def reconnect(self) -> None:
-        """Replaces all connections, because they began at an address that this host has lost."""
+        """Reopens all connections after this host's address has changed, because they still use the old one."""
         for link in self._links.values():
             link.redial(link.address)
 
@@ -284,7 +287,7 @@ class GrpcLinks(Links):
         try:
             sending.start()
         except RuntimeError as error:  # no thread left
-            log.warning("the snapshot for manager %s cannot be sent now; will retry: %s", node_id, error)
+            log.warning("the Raft snapshot for manager %s cannot be sent now; will retry: %s", node_id, error)
             return False
         return True
 
@@ -303,9 +306,13 @@ class GrpcLinks(Links):
             finally:
                 channel.close()
         except grpc.RpcError as error:
-            log.warning("the snapshot for manager %s was not delivered: %s", node.id, _describe_rpc_error(error))
+            log.warning(
+                "the Raft snapshot for manager %s was not delivered; will retry: %s",
+                node.id,
+                _describe_rpc_error(error),
+            )
         except (OSError, SwarmError) as error:
-            log.warning("the snapshot for manager %s could not be sent: %s", node.id, error)
+            log.warning("the Raft snapshot for manager %s could not be sent; will retry: %s", node.id, error)
         finally:  # always report the end: until then the leader starts no other transfer to this member
             self.post(self._transfer_ended, node.id, term, snapshot.index, delivered)
 
@@ -321,7 +328,7 @@ class GrpcLinks(Links):
     def post_link_down(self, link: _Link) -> None:
         self.post(self._deliver_if_current_link, "link_down", link)
 
-    def stop_if_history_was_cut(self, refusal: SwarmError) -> None:
+    def stop_if_left_out_of_recovery(self, refusal: SwarmError) -> None:
         """Stops this member if another member refused it with `HistoryCut`.
 
         That error means that the swarm was recovered, or restored from a snapshot, without this member. The agents follow

@@ -2,6 +2,9 @@
 
 The log is part of the replicated state, like the events. So a change and its record are stored together or not at all, and
 new managers and backups get the log with their Raft snapshot.
+
+A *release* is a numbered state of a whole stack, and a *rehearsal* tries one on a clone of the stack.
+A *feature level* is a version of the format of the Raft log.
 """
 
 import threading
@@ -57,7 +60,10 @@ class AuditLog:
             self._store_record(record)
 
     def _store_record(self, record: AuditRecord) -> None:
-        """Adds a record. Each group of records has a size limit, above which its oldest records are dropped."""
+        """Adds a record. The records of changes share one size limit, and each other group (`share_of`) has its own.
+
+        Above a limit, the oldest records of that group are dropped.
+        """
         share, data = share_of(record), record.SerializeToString(deterministic=True)
         with self._lock:
             self._newest = record.number
@@ -81,7 +87,8 @@ class AuditLog:
 
 
 def audit_records_of(changes: Sequence[ObjectChange], entry: Command) -> Iterator[AuditRecord]:
-    """Yields a record for each object that the entry's user changed. A record names the changed fields, never their values."""
+    """Yields a record for each object that a user changed in a log entry. A record names the changed fields, never their
+    values."""
     described = (_describe_change(change, entry.schema) for change in changes if is_audited_kind(change.kind))
     for action, target, detail in dict.fromkeys(filter(None, described)):  # a secret is removed with all its versions
         record = shortened(AuditRecord(type=CHANGE, actor=entry.actor, action=action, target=target, detail=detail))
@@ -131,7 +138,7 @@ def _describe_change(change: ObjectChange, level: int) -> tuple[str, str, str] |
 
 
 def _service_verb_and_fields(old: Service, new: Service, fields: list[str]) -> tuple[str, list[str]]:
-    """The verb of the command that makes this change, and the changed fields that the audit record names."""
+    """The verb of the command that makes this change, such as `stop` or `rollback`, and the fields for its audit record."""
     if old.spec == new.spec and old.stopped != new.stopped:
         return "stop" if new.stopped else "start", []
     if old.spec == new.spec and old.canary != new.canary:
@@ -144,14 +151,14 @@ def _service_verb_and_fields(old: Service, new: Service, fields: list[str]) -> t
 
 
 def _describe_stack(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:
-    """The action, target and detail for a changed stack, or None. It covers only the settings that no release describes."""
+    """The action, target and detail for a changed stack, or None. It covers the release policy and scheduled rehearsals."""
     settings = {"x-release": old.policy != new.policy, "scheduled rehearsal": old.scheduled != new.scheduled}
     changed = [name for name, differs in settings.items() if differs]
     return ("stack update", new.spec.name, ", ".join(changed)) if changed else None
 
 
 def _describe_release(release: stacks.Release) -> tuple[str, str, str] | None:
-    """The action, target and detail for a new release. None if it only records what other commands made of the stack."""
+    """The action, target and detail for a new release. None if it only records a state that other commands made."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return None
     if release.HasField("rehearsal"):

@@ -108,7 +108,7 @@ def from_action(action: store_pb2.Action) -> Change:
             return SetTaskStatus(action.set_status.task_id, action.set_status.status)
         case "set_desired":
             return SetDesiredState(action.set_desired.task_id, action.set_desired.desired_state)
-    raise NewerVersion("the log holds a change of a kind that this version does not know; update this manager")
+    raise NewerVersion("the Raft log holds a change of a kind that this version does not know; update this manager")
 
 
 def merge_changes(changes: Iterable[Change]) -> list[Change]:
@@ -152,13 +152,13 @@ def _merge_one(earlier: list[Change], change: Change) -> list[Change]:
 def split_changes(changes: Sequence[Change], limit_bytes: int) -> Iterator[list[Change]]:
     """Splits `changes` into groups whose log entries stay below `limit_bytes`, in order.
 
-    Each group becomes its own transaction, so later groups may be lost. Use this only if the caller will decide the lost
-    changes again.
+    Each group becomes its own transaction, so later groups may be lost. Use this only if the caller notices
+    missing changes, and makes them again.
     """
     group: list[Change] = []
     size = 0
     for change in changes:
-        cost = _size_of(change)
+        cost = _max_encoded_bytes(change)
         if group and size + cost > limit_bytes:
             yield group
             group, size = [], 0
@@ -168,7 +168,7 @@ def split_changes(changes: Sequence[Change], limit_bytes: int) -> Iterator[list[
         yield group
 
 
-def _size_of(change: Change) -> int:
+def _max_encoded_bytes(change: Change) -> int:
     """An upper bound for the bytes that the change adds to a log entry."""
     if isinstance(change, SetTaskStatus):
         return change.status.ByteSize() + len(change.task_id) + _FRAMING

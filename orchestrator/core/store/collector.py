@@ -47,7 +47,7 @@ def exempt_store() -> None:
 
 
 def _untrack_new_objects(phase: str, _: object) -> None:
-    """Hides the new objects of exempt types from the collector when a collection starts.
+    """Hides the new tasks, nodes and other `acyclic` objects from the collector when a collection starts.
 
     No other thread may run while we hold the young objects. It may be filling a tuple, and Python raises SystemError if that
     has a second reference. So the steps are lazy, and one call runs them all without any Python code."""
@@ -60,7 +60,7 @@ def _untrack_new_objects(phase: str, _: object) -> None:
 
 
 class WriteCounter:
-    """Counts written objects and starts the garbage collector in time, to keep young collections short.
+    """Collects the youngest generation of objects after every WRITES_BETWEEN writes, to keep each collection short.
 
     Python counts new objects minus freed ones, so it misses writes that replace objects."""
 

@@ -36,7 +36,7 @@ def unwrap_without_copy(stored: store_pb2.StoredObject) -> StoreObject:
         obj = getattr(stored, field)
     if obj is None:
         what = stored.other.TypeName() if field == "other" else "an object"
-        raise NewerVersion(f"the log holds {what} of a kind that this version does not know; update this manager")
+        raise NewerVersion(f"the Raft log holds {what} of a kind that this version does not know; update this manager")
     return cast("StoreObject", obj)
 
 
@@ -53,5 +53,5 @@ def unwrap_key(key: store_pb2.ObjectKey) -> Key:
     """The kind and the id in a stored key. Raises NewerVersion if this program does not know the kind."""
     kind = KINDS.get(key.kind)
     if kind is None:
-        raise NewerVersion(f"the log names an object of the unknown kind {key.kind!r}; update this manager")
+        raise NewerVersion(f"the Raft log names an object of the unknown kind {key.kind!r}; update this manager")
     return kind, key.id

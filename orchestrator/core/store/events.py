@@ -34,7 +34,7 @@ type ActionsWithAttributes = Iterator[tuple[str, dict[str, str]]]  # actions, ea
 
 
 def _object_events(old: Any, new: Any, snapshot: Snapshot) -> ActionsWithAttributes:
-    """Describes the kinds that have no function of their own."""
+    """Yields `create`, `update` or `remove` for an object whose kind is not in `_EVENTS_BY_KIND`."""
     attributes = {"name": (new or old).spec.name}
     if new is None:
         yield "remove", attributes
@@ -136,7 +136,7 @@ def _service_fields(service: types.Service) -> dict[str, str]:
 
 
 def _describe_canary(canary: types.Canary) -> str:
-    """Describes a canary, for example `revision 4 x2` or `none`."""
+    """Describes the tasks that try a new revision beside the current one, for example `revision 4 x2` or `none`."""
     if not canary.tasks:
         return "none"
     share = f" at {canary.percent}%" if canary.HasField("percent") else ""
@@ -172,7 +172,7 @@ def _task_events(old: types.Task | None, new: types.Task | None, snapshot: Snaps
 
 
 def task_attributes(task: types.Task, snapshot: Snapshot) -> dict[str, str]:
-    """The attributes of all events of a task."""
+    """The attributes that every event of a task has: its name, its service and its node."""
     return {
         "name": task_name(task.service_name, task.slot, task.node_id),
         "service": task.service_name,

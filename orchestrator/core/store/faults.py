@@ -1,6 +1,6 @@
 """Keeps an exception in our own code from stopping the work on other objects.
 
-The control loop, the dispatcher's assignments and the findings of `status` are computed again and again. Each pass is a
+Several loops of a manager, such as the scheduler's, go over the same objects again and again. Each pass is a
 *round*, and handles each object inside a `guard` block. An exception there is a *fault*: the round skips the object and
 continues with the others. The next round must try it again. So a fault ends with the first round in which it does not recur,
 for example after an update of the object.

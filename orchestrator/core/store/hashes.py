@@ -1,4 +1,4 @@
-"""Hashes of a snapshot, for comparing the states of managers. Pure.
+"""Hashes of the store's objects, one for each kind (such as services), for comparing the states of managers. Pure.
 
 A kind's hash is the XOR of those of its objects. So the order does not matter, and the difference between two managers stays
 the same while only equal objects change. Two followers can therefore be compared through the leader, at different indexes.

@@ -30,11 +30,11 @@ class EventHistory:
         self._kept: dict[tuple[str, str], deque[_Kept]] = {}
         self._added = 0
         self._newest = 0
-        self._readers: set[_Reader] = set()
+        self._readers: set[_EventWaiter] = set()
         self._lock = threading.Lock()
 
     def add(self, index: int, at: Timestamp, events: Sequence[Event]) -> None:
-        """Adds the events of one entry."""
+        """Adds the events that the Raft log entry `index` caused at the time `at`, and wakes the readers."""
         if not events:
             return
         for event in events:
@@ -98,7 +98,7 @@ class EventHistory:
     @contextlib.contextmanager
     def watch_for_events(self) -> Iterator[asyncio.Event]:
         """An `asyncio.Event` of the running loop that is set whenever events were added."""
-        reader = _Reader(asyncio.get_running_loop())
+        reader = _EventWaiter(asyncio.get_running_loop())
         self._readers.add(reader)
         try:
             yield reader.updates
@@ -106,7 +106,7 @@ class EventHistory:
             self._readers.discard(reader)
 
 
-class _Reader:
+class _EventWaiter:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.updates = asyncio.Event()
         self._loop = loop

@@ -39,7 +39,7 @@ class Reference(Protocol):
 
 @dataclass(frozen=True, eq=False)
 class Kind[ObjectT: StoreObject]:
-    """The properties of one kind. The defaults suit an object whose `spec` has a unique `name`."""
+    """How one kind of object is stored and shown. The defaults suit an object whose `spec` has a unique `name`."""
 
     name: str  # used in messages and requests
     message: type[ObjectT]
@@ -63,7 +63,7 @@ _BY_MESSAGE: dict[type, Kind[Any]] = {}
 
 
 def declare[ObjectT: StoreObject](kind: Kind[ObjectT]) -> Kind[ObjectT]:
-    """Registers `kind` with the store."""
+    """Registers a kind of object, so that the store and the generic calls of the API handle it."""
     KINDS[kind.name] = _BY_MESSAGE[kind.message] = kind
     return kind
 
@@ -113,7 +113,7 @@ SECRET = declare(
         "secret",
         types.Secret,
         tables.VersionTable,
-        rules.check_version,
+        rules.check_version_number,
         hidden=("spec.data",),
         versioned=("spec.data", "spec.template_driver"),
         named_by=lambda task: secrets_of(*containers_of(task)),
@@ -125,7 +125,7 @@ CONFIG = declare(
         "config",
         types.Config,
         tables.VersionTable,
-        rules.check_version,
+        rules.check_version_number,
         unlisted=("spec.data",),
         versioned=("spec.data", "spec.template_driver"),
         named_by=configs_of,

@@ -1,5 +1,6 @@
-"""The quotas of teams as feature level 6 enforced them: when an entry is applied.
+"""Checks the quotas of teams for old entries of the Raft log, up to feature level (format version) 6.
 
+The releases that wrote these entries checked quotas only when they applied them.
 This is a stored format. An entry of that level must have the same result on every manager, so never correct this
 module, and do not share its calculations with other modules. `services.quotas` has the rules that the leader checks
 before it proposes an entry.
@@ -35,8 +36,8 @@ def check_level6_quotas(before: Snapshot, after: Snapshot, changes: Iterable[Cha
         old, new = before.services.get(id_), after.services.get(id_)
         if new is None or (team := after.teams.owner_of(new.spec.name)) is None or _is_automatic_rollback(old, new):
             continue
-        growth = _usage(after, new)
-        growth.subtract(_usage(before, old) if old else ())
+        growth = _quota_usage(after, new)
+        growth.subtract(_quota_usage(before, old) if old else ())
         if any(getattr(team.spec.quota, field) and growth[f"no {field}"] > 0 for field in _RESOURCES):
             raise FailedPrecondition(f'service "{new.spec.name}" needs a limit, because its team has a quota')
         growths.setdefault(team.id, Counter()).update(growth)
@@ -44,7 +45,7 @@ def check_level6_quotas(before: Snapshot, after: Snapshot, changes: Iterable[Cha
         spec = after.teams[team_id].spec
         if grown := [field for field in ("replicas", *_RESOURCES) if getattr(spec.quota, field) and growth[field] > 0]:
             owns = name_matcher(prefixes_of(spec))
-            used = sum((_usage(after, each) for each in after.services if owns(each.spec.name)), Counter[str]())
+            used = sum((_quota_usage(after, each) for each in after.services if owns(each.spec.name)), Counter[str]())
             if any(used[field] > getattr(spec.quota, field) for field in grown):
                 raise FailedPrecondition(f"the services of team {spec.name} would exceed its quota; use less")
 
@@ -55,7 +56,7 @@ def _is_automatic_rollback(old: types.Service | None, new: types.Service) -> boo
     return old is not None and old.revision_id != new.revision_id and status.state in _ROLLBACKS and not is_requested
 
 
-def _usage(snapshot: Snapshot, service: types.Service) -> Counter[str]:
+def _quota_usage(snapshot: Snapshot, service: types.Service) -> Counter[str]:
     spec, usage = service.spec, Counter[str]()
     if service.removing:
         return usage

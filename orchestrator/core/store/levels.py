@@ -1,4 +1,4 @@
-"""A *feature level* is a version of the format of the log. Feature levels allow upgrading one manager at a time.
+"""A *feature level* is a version of the format of the Raft log. Feature levels allow upgrading one manager at a time.
 
 A manager can read every level up to `SUPPORTED`. It writes at the cluster's level (`Cluster.feature_level`), which rises
 only when all managers support a higher one. So every manager can read the whole log. If an older binary is started on a
@@ -32,13 +32,13 @@ def stored_level(cluster: Cluster | None) -> int:
     return max(1, cluster.feature_level if cluster is not None else 0)
 
 
-def check_readable(schema: int, what: str) -> None:
+def check_level_is_readable(schema: int, what: str) -> None:
     """Raises NewerVersion if `what` was written at a level that this program does not know."""
     if schema > SUPPORTED:
         raise NewerVersion(f"{what} has schema {schema}, this manager knows up to {SUPPORTED}; update it")
 
 
-def check_writable(since: int, level: int, what: str) -> None:
+def check_level_is_writable(since: int, level: int, what: str) -> None:
     """Raises FailedPrecondition if `what` needs the level `since` and the managers write at a lower `level`."""
     if since > level:
         raise FailedPrecondition(

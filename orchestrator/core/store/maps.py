@@ -40,8 +40,8 @@ class TrieDraft[K, V]:
         return _with_entries(self._trie, self._written)
 
 
-class Filtered[K, V](Mapping[K, V]):
-    """The entries of a map whose values pass a test. It copies nothing."""
+class FilteredMapping[K, V](Mapping[K, V]):
+    """A read-only view of the entries of a map whose values `keep` accepts. It copies nothing."""
 
     def __init__(self, entries: Mapping[K, V], keep: Callable[[V], object]) -> None:
         self._entries, self._keep = entries, keep

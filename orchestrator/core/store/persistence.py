@@ -30,7 +30,7 @@ _LONGEST_FRAME = 64 * 1024 * 1024  # a greater length means that the stream is d
 
 @dataclass(frozen=True)
 class AppliedRequest:
-    """A request that was applied: the index of its entry, and the objects that it wrote."""
+    """An applied API request, remembered so that a retry changes nothing: its log index, and the objects that it wrote."""
 
     request_id: str
     index: int
@@ -81,7 +81,7 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[AppliedReq
     events: list[bytes] = []
     audit: list[bytes] = []
     for frame in _parse_frames(chunks):
-        levels.check_readable(frame.schema, "the Raft snapshot")
+        levels.check_level_is_readable(frame.schema, "the Raft snapshot")
         objects += [unwrap(stored) for stored in frame.objects]
         requests += [
             AppliedRequest(record.request_id, record.index, tuple(unwrap_key(key) for key in record.written))
@@ -92,7 +92,8 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[AppliedReq
         if frame.HasField("end"):
             if (frame.end.objects, frame.end.requests) != (len(objects), len(requests)):
                 raise InternalError(
-                    f"the Raft snapshot at index {index} is damaged: {len(objects)} objects of {frame.end.objects}"
+                    f"the Raft snapshot at index {index} is damaged: it has {len(objects)} of {frame.end.objects} objects "
+                    f"and {len(requests)} of {frame.end.requests} requests"
                 )
             snapshot = _build_snapshot(index, objects)
             levels.check_cluster_level(snapshot.cluster)
@@ -127,7 +128,9 @@ def _parse_frames(chunks: Iterable[bytes]) -> Iterator[SnapshotFrame]:
         while len(buffer) >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(buffer)
             if length > _LONGEST_FRAME:
-                raise InternalError(f"the Raft snapshot is damaged: a frame of {length} bytes")
+                raise InternalError(
+                    f"the Raft snapshot is damaged: one of its parts claims an impossible size of {length} bytes"
+                )
             end = _LENGTH.size + length
             if len(buffer) < end:
                 break
@@ -136,7 +139,7 @@ def _parse_frames(chunks: Iterable[bytes]) -> Iterator[SnapshotFrame]:
             try:
                 yield SnapshotFrame.FromString(data)
             except DecodeError as error:
-                raise InternalError("the Raft snapshot is damaged: a frame cannot be read") from error
+                raise InternalError("the Raft snapshot is damaged: one of its parts cannot be parsed") from error
 
 
 def _build_snapshot(index: int, objects: Sequence[StoreObject]) -> Snapshot:

@@ -30,7 +30,7 @@ def check_name(editor: Editor[Any], old: object, new: Any) -> None:
         raise AlreadyExists(f'{type(new).__name__.lower()} "{new.spec.name}" exists already; choose another name')
 
 
-def check_version(editor: Editor[Any], old: object, new: Any) -> None:
+def check_version_number(editor: Editor[Any], old: object, new: Any) -> None:
     """Raises Conflict unless a new version of a secret or config has the number after that of the newest version.
 
     A first version needs a free name instead.
@@ -79,7 +79,7 @@ def check_service(services: Editor[Service], old: Service | None, new: Service) 
 
 
 def check_volume(volumes: Editor[Volume], old: Volume | None, new: Volume) -> None:
-    """Raises AlreadyExists if another volume has this name, unless this is the temporary object of a move (`namesake`)."""
+    """Raises AlreadyExists if another volume has this name, unless `new` only exists while a volume moves (`namesake`)."""
     if not new.HasField("namesake"):
         check_name(volumes, old, new)
 
@@ -93,14 +93,14 @@ def check_node(nodes: Editor[Node], old: Node | None, new: Node) -> None:
             if other != new.id and node is not None and node.spec.name == name:
                 raise AlreadyExists(f'node "{name}" exists already ({other}); choose another name')
     if new.number and _first_other_id(nodes.find("number", new.number), new.id):
-        raise Conflict(f"node number {new.number} was given to another node in the meantime; repeat")
+        raise Conflict(f"node number {new.number} was given to another node in the meantime; try again")
 
 
 def check_network(networks: Editor[Network], old: Network | None, new: Network) -> None:
     """Raises AlreadyExists for a taken name or a second ingress network, and Conflict for a taken VNI or subnet."""
     check_name(networks, old, new)
     if new.vni and _first_other_id(networks.find("vni", new.vni), new.id):
-        raise Conflict(f"VNI {new.vni} was given to another network in the meantime; repeat")
+        raise Conflict(f"VNI {new.vni} was given to another network in the meantime; try again")
     if new.spec.ingress and _first_other_id(networks.find("ingress", True), new.id):
         raise AlreadyExists("there is an ingress network already; remove it first")
     subnet = subnet_of(new)
@@ -121,7 +121,9 @@ def check_task(tasks: TaskEditor, old: Task | None, new: Task) -> None:
                 f"task {new.id} changed its state in the meantime (state {before}, not {after}); read it again and repeat"
             )
         if new.desired_state < old.desired_state:
-            raise Conflict(f"task {new.id} was already told to stop; read it again and repeat")
+            raise Conflict(
+                f"task {new.id} was not changed, because it was told to stop in the meantime; read it again and repeat"
+            )
         if old.attachments == new.attachments:
             return
     if is_confirmed_stopped(new):

@@ -1,4 +1,4 @@
-"""The tables of services and of their revisions."""
+"""The tables of services and of their *revisions*, the stored versions of a service's spec."""
 
 from collections.abc import Iterable, Iterator
 
@@ -62,7 +62,7 @@ class ServiceTable(Table[Service]):
         return self._find("stack", stack)
 
     def depending_on(self, stack: str, name: str) -> tuple[Service, ...]:
-        """The stack's services that wait for the service of this name."""
+        """The stack's services that list the service of this name in their `depends_on`."""
         return self._find("dependency", (stack, name))
 
     def has_dependents(self, name: str) -> bool:
@@ -86,7 +86,7 @@ class ServiceTable(Table[Service]):
         return self._find("config", (stack, config_id))
 
     def routed(self) -> tuple[Service, ...]:
-        """The services that the proxy serves at a domain."""
+        """The services that have a route: a domain at which the swarm's reverse proxy serves them."""
         return self._find("routed", True)
 
     def sidecars(self) -> tuple[Service, ...]:
@@ -109,20 +109,20 @@ class ServiceTable(Table[Service]):
         return list({each.id: each for domain in sorted(set(domains)) for each in self.with_domain(domain)}.values())
 
     def may_mount(self, source: str) -> tuple[Service, ...]:
-        """The services that mount this volume or host path, and those with a placeholder in any mount's source.
+        """The services that mount this volume or host path, and those whose mounts may do so through a template.
 
-        A service may be listed twice."""
+        The latter have a placeholder such as `{{.Task.Slot}}` in any mount's source. A service may be listed twice."""
         return self._find("mount", source) + self._find("mount", _ANY_SOURCE)
 
     def may_mount_as_cache(self, source: str) -> bool:
-        """Whether any service mounts this volume at a path that usually holds a cache.
+        """Whether any service mounts this volume at or below a directory named `cache` or `.cache`.
 
-        A mount whose source has a placeholder matches every name.
+        A mount whose source has a placeholder, such as `{{.Task.Slot}}`, matches every name.
         """
         return ("cache", source) in self._index or ("cache", _ANY_SOURCE) in self._index
 
     def declares_single_writer(self, source: str) -> bool:
-        """Whether the mount of any service says that this volume has a single writer."""
+        """Whether any service mounts this volume with the label that lets only one container at a time write to it."""
         return ("single writer", source) in self._index
 
     def is_virtual_ip(self, network_id: str, address: str) -> bool:
@@ -160,7 +160,7 @@ class ServiceTable(Table[Service]):
 
 
 class RevisionTable(Table[ServiceRevision]):
-    """Service revisions, by service, by what they mount, and by the digest of their image if it is the swarm's own."""
+    """Service revisions, by service, by what they mount, and by their image's digest if the swarm stores it, not a registry."""
 
     __slots__ = ()
 
@@ -168,12 +168,12 @@ class RevisionTable(Table[ServiceRevision]):
         return self._find("service", service_id)
 
     def may_mount(self, sources: Iterable[str]) -> list[ServiceRevision]:
-        """The revisions that mount one of these volumes or host paths, or have a placeholder in any mount's source."""
+        """The revisions that mount one of these volumes or host paths, or have a template in any mount's source."""
         ids = {id_ for source in (*sources, _ANY_SOURCE) for id_ in self._index.get(("mount", source), ())}
         return list(filter(None, map(self.get, sorted(ids))))
 
     def with_image(self, digest: str) -> tuple[ServiceRevision, ...]:
-        """The revisions that use this image from the swarm's own store."""
+        """The revisions that use the image with this digest, which the swarm stores, not a registry."""
         return self._find("image", digest)
 
     @staticmethod

@@ -87,7 +87,7 @@ class Snapshot:
         return self.table(kind).get(id_)
 
     def specs_of(self, service: Service) -> list[ServiceSpec]:
-        """The specs from which the service gets new tasks: its own, and that of its canary."""
+        """The specs from which the service gets new tasks: its own, and the new one that a canary deployment is trying."""
         canary = self.revisions.get(service.canary.revision_id)
         return [service.spec] if canary is None else [service.spec, canary.spec]
 
@@ -109,12 +109,12 @@ class Snapshot:
         )
         return next(gone, "")
 
-    def size(self) -> int:
+    def object_count(self) -> int:
         """The number of objects of all kinds."""
         return sum(map(len, self._tables.values()))
 
     def with_index(self, index: int) -> Snapshot:
-        """The same objects at a later index."""
+        """A snapshot with the same objects at a later log index, for an entry that changed nothing."""
         return Snapshot(index, self._tables)
 
     def with_tables(self, index: int, tables: Mapping[Kind[Any], Table[Any]]) -> Snapshot:
@@ -141,7 +141,7 @@ class ObjectChange(NamedTuple):
 
 @dataclass(frozen=True)
 class Stamp:
-    """The index of a committed entry and its proposer's time. Objects get their versions and times from it."""
+    """A committed entry's index and the leader's time of writing. They become the version and time of changed objects."""
 
     index: int
     at: Timestamp

@@ -86,7 +86,7 @@ def is_healthy(task: Task) -> bool:
 
 
 def is_unready(task: Task) -> bool:
-    """Whether the task was ready, and now fails its readiness check."""
+    """Whether the task is running and once passed its readiness check, but fails it now."""
     return task.status.state == TASK_STATE_RUNNING and cause_of(task.status) == TASK_CAUSE_NOT_READY
 
 

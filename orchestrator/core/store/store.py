@@ -72,9 +72,10 @@ class Store:
             return self._snapshot, watch
 
     def changes(self, *only: Kind[Any]) -> Watch:
-        """Starts a watch like `watch`, but does not return the current state.
+        """Returns a watch that reports all later changes, of the kinds in `only` if any are given.
 
-        Prefer it in long loops: a variable that holds a snapshot keeps all its objects in memory."""
+        Unlike `watch`, it returns no snapshot. Prefer it in long loops: a variable that holds a snapshot keeps all its
+        objects in memory."""
         return self.watch(*only)[1]
 
     @contextmanager
@@ -107,7 +108,7 @@ class Store:
         Raises InternalError if a newer version wrote the entry. This member must then stop, or its state would differ from
         that of the others."""
         entry = Command.FromString(command)
-        levels.check_readable(entry.schema, f"entry {index} of the log")
+        levels.check_level_is_readable(entry.schema, f"entry {index} of the log")
         self._expire_requests(index)
         known = self._requests.get(entry.request_id) if entry.request_id else None
         if known is not None:

@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.store.maps import EMPTY, Draft, Filtered, finish_draft, interruptible, open_draft
+from orchestrator.core.store.maps import EMPTY, Draft, FilteredMapping, finish_draft, interruptible, open_draft
 from orchestrator.core.store.objects import StoreObject
 
 type IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
@@ -78,7 +78,7 @@ class Table[T: StoreObject]:
         return [obj for id_, obj in self._objects.items() if id_.startswith(prefix)]
 
     def named(self, name: str) -> tuple[T, ...]:
-        """The objects of that name."""
+        """The objects whose name is `name`. For most kinds there is at most one."""
         return self._find("name", name)
 
     def versions(self, name: str) -> tuple[T, ...]:
@@ -106,7 +106,7 @@ class Table[T: StoreObject]:
 
         The indexes are not filtered, so methods that return only ids or counts still include the other objects."""
         table = copy(self)
-        table._objects = Filtered(self._objects, keep)
+        table._objects = FilteredMapping(self._objects, keep)
         return table
 
     def edit(self) -> Editor[T]:
@@ -197,24 +197,25 @@ class NodeTable(Table[Node]):
         return self._find("anonymous", service_id)
 
     def with_volume_or_copy(self, name: str) -> tuple[Node, ...]:
-        """The nodes that report a volume of this name, or a copy of it."""
+        """The nodes that report a volume of this name, or a replicated copy of it."""
         return self._find("contents", name)
 
     def with_differing_files(self, name: str) -> tuple[Node, ...]:
-        """The nodes that keep files in which a checksum comparison found a difference between this volume and its copy."""
+        """The nodes that have kept files whose checksums differed between this volume and its replicated copy."""
         return self._find("differing files", name)
 
     def with_volume_history(self, name: str) -> tuple[Node, ...]:
         """The nodes whose files of this volume could conflict with those of other nodes.
 
-        These files belong to a volume that has or had a primary node, or they have replaced other files of that name.
+        Either the managers have or had chosen one node whose files of this volume are in use, or these files have
+        replaced other files of that name.
         """
         return self._find("history", name)
 
     def ids_with_unassigned_volume(self, name: str) -> tuple[str, ...]:
         """The ids of the nodes that report this volume or a copy, although the managers never assigned it to them.
 
-        `Node.given` lists the assigned volumes. A node without that field is never returned."""
+        `Node.given` lists the assigned volumes. A node without that field is never returned: its assignments are not known."""
         return self._index.get(("not given", name), ())
 
     def name_of(self, node_id: str) -> str:
@@ -263,7 +264,7 @@ def reported_volumes(node: Node) -> set[str]:
 
 
 def anonymous_volumes(node: Node) -> dict[str, AnonymousOwner]:
-    """The anonymous volumes with data that the node reports, also those whose files are missing."""
+    """The anonymous volumes that the node reports, even if their files are missing. Maps each name to its owner."""
     names = reported_volumes(node).union(node.description.missing_volumes)
     return {name: owner for name in names if (owner := owner_of_anonymous(name))}
 
@@ -280,7 +281,7 @@ class VolumeTable(Table[Volume]):
     __slots__ = ()
 
     def with_primary_node(self, node_id: str) -> tuple[Volume, ...]:
-        """The volumes whose files on this node are the ones in use."""
+        """The volumes whose *primary node* is this one: its files are in use, and other nodes have at most copies."""
         return self._find("primary", node_id)
 
     def with_copy_on(self, node_id: str) -> tuple[Volume, ...]:
@@ -297,7 +298,7 @@ class VolumeTable(Table[Volume]):
         return self._index.get(("copy", node_id), ())
 
     def namesakes(self, name: str) -> tuple[Volume, ...]:
-        """The temporary objects for moving one of several unrelated volumes with this name."""
+        """The temporary volume objects that exist while one of several unrelated volumes with this name moves."""
         return self._find("namesake", name)
 
     def namesakes_of(self, service: str) -> tuple[Volume, ...]:
@@ -356,7 +357,7 @@ class ImageTable(Table[Image]):
     __slots__ = ()
 
     def with_variant(self, image_id: str) -> tuple[Image, ...]:
-        """The images whose variant for some platform has this image id."""
+        """The images that have this image id on one of their platforms."""
         return self._find("variant", image_id)
 
     def built_from(self, digest: str) -> tuple[Image, ...]:
@@ -364,11 +365,11 @@ class ImageTable(Table[Image]):
         return self._find("base", digest)
 
     def held_by(self, node_id: str) -> tuple[Image, ...]:
-        """The images that this node keeps for the swarm."""
+        """The images that this node stores for the swarm, in place of a registry."""
         return self._find("holder", node_id)
 
     def expendable(self) -> tuple[Image, ...]:
-        """The images that only deployments named and that nothing needs any more, so that a full node may remove them."""
+        """The unused images that only a deployment has tagged, never a user. A node with a full disk may remove them."""
         return self._find("expendable", True)
 
     def count_held_by(self, node_id: str) -> int:

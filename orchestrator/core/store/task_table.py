@@ -22,7 +22,15 @@ from swarm.v1.types_pb2 import (
     TaskState,
 )
 
-from orchestrator.core.store.maps import EMPTY, LARGEST_DICT, Draft, Filtered, finish_draft, interruptible, open_draft
+from orchestrator.core.store.maps import (
+    EMPTY,
+    LARGEST_DICT,
+    Draft,
+    FilteredMapping,
+    finish_draft,
+    interruptible,
+    open_draft,
+)
 from orchestrator.core.store.states import is_confirmed_stopped, is_healthy, is_wanted
 from orchestrator.core.store.tables import Editor, Table, bare_address
 
@@ -42,7 +50,10 @@ def slot_key(task: Task) -> SlotKey:
 
 
 def _tally_entries(task: Task) -> list[_Entry]:
-    """The counters that the task adds one to. Each is the name of an index, whose it is (such as a node's id), and a key."""
+    """The counters that the task adds one to.
+
+    Each is given as the name of a tally, its owner and a key, for example `("node", node_id, task_id)`.
+    """
     status, id_, node_id, revision_id = task.status, task.id, task.node_id, task.revision_id
     state, wanted = status.state, is_wanted(task)
     entries: list[_Entry] = [("revision", revision_id, id_)]
@@ -71,6 +82,7 @@ def _tally_entries(task: Task) -> list[_Entry]:
 
 
 def _tally_entries_of_reports(task: Task) -> Iterator[_Entry]:
+    """The counters for the ports and the anonymous volumes that the task's agent has reported."""
     if task.status.open_ports:
         yield "listening", "", task.revision_id
     if task.status.anonymous_volumes:
@@ -152,7 +164,7 @@ class TaskTable(Table[Task]):
         return [owner for name, owner in self._tallies if name == "node"]
 
     def count_resource_holders(self, node_id: str) -> Mapping[tuple[str, bool], int]:
-        """How many tasks hold resources on the node, by revision id and by a flag that is False for stopping tasks."""
+        """How many tasks hold reservations on the node, by revision id and by whether they should keep running."""
         return self._tally("load", node_id)
 
     def with_ports_or_generic_resources(self, node_id: str) -> Iterator[Task]:
@@ -255,8 +267,8 @@ class TaskTable(Table[Task]):
         """A table for reading, with only the tasks that `keep` accepts.
 
         `keep` must decide the same for all tasks of a service."""
-        by_service = Filtered(self._by_service, lambda slots: keep(self._objects[next(iter(slots.values()))[0]]))
-        return TaskTable(Filtered(self._objects, keep), by_service, self._by_network, self._tallies)
+        by_service = FilteredMapping(self._by_service, lambda slots: keep(self._objects[next(iter(slots.values()))[0]]))
+        return TaskTable(FilteredMapping(self._objects, keep), by_service, self._by_network, self._tallies)
 
     def edit(self) -> TaskEditor:
         return TaskEditor(self)
@@ -285,7 +297,7 @@ class _NestedDraft(dict[Any, Draft[Any, Any]]):
 
 
 class TaskEditor(Editor[Task]):
-    """An `Editor` that maintains the nested indexes of tasks."""
+    """Collects changes of the task table, and updates its indexes by slot and by address, and its tallies."""
 
     def __init__(self, table: TaskTable) -> None:
         super().__init__(table)

@@ -33,7 +33,7 @@ async def run_lookup[T](snapshot: Snapshot, show: Callable[[Snapshot], T]) -> T:
 
 def _is_snapshot_large(snapshot: Snapshot) -> bool:
     return (
-        snapshot.size() >= LARGE
+        snapshot.object_count() >= LARGE
         or _are_services_large(snapshot.services)
         or _may_have_templates(snapshot.table(kinds.RELEASE_FILE))
     )
@@ -46,8 +46,8 @@ def _are_services_large(services: Iterable[Message]) -> bool:
 
 @lru_cache(maxsize=1)
 def _may_have_templates(files: Iterable[ReleaseFile]) -> bool:
-    """Whether any file of a release may contain a template.
+    """Whether any file that is stored with a release (a numbered state of a stack) may contain a template.
 
-    Releases, rollbacks and rehearsals check these files. Their messages have only the files' ids, so the size of a
-    message does not show that work."""
+    Deployments and rollbacks check these files. Their requests have only the files' ids, so even a small request may
+    need much work."""
     return any(may_have_template(file.data) for file in files)

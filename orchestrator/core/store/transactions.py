@@ -104,7 +104,7 @@ class Transactions:
         level = self.level()
         call, changed_kinds = current_call(), {key_of_change(change)[0] for change in changes}
         for kind in changed_kinds:
-            levels.check_writable(kind.since, level, f"a {kind.name}")
+            levels.check_level_is_writable(kind.since, level, f"a {kind.name}")
         actor = call.actor if any(map(is_audited_kind, changed_kinds)) else None
         command.MergeFrom(Command(schema=level, proposer=self._proposer, at=at, actor=actor))
         for change in changes:
@@ -125,7 +125,7 @@ class Transactions:
     async def commit_in_parts(self, changes: Sequence[Change]) -> None:
         """Commits `changes` in order, in as many short entries as they need. Raises what `commit` raises.
 
-        The later entries may be lost, so the caller must be able to decide them again."""
+        A failure may leave only the first entries committed, so the caller must be able to make the other changes again."""
         for part in split_changes(changes, SHORT_ENTRY_BYTES):
             await self._propose(part, Command(), DEFAULT_TIMEOUT)
             if len(part) >= MANY_CHANGES:
@@ -150,7 +150,7 @@ class Transactions:
                     raise
 
     def level(self) -> int:
-        """The feature level at which entries are written."""
+        """The feature level (the version of the log's format) at which entries are written."""
         return levels.level_of(self._store.snapshot().cluster)
 
     def may_write(self) -> bool:

@@ -112,7 +112,7 @@ class Watch:
             if events is not None:
                 return events
             if self._closed:
-                raise Unavailable("the watch was closed")
+                raise Unavailable("the manager has stopped watching for changes; try again")
             await self._wake.wait()
 
     async def next_within(self, seconds: float | None) -> Events | None:

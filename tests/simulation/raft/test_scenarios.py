@@ -211,7 +211,7 @@ def test_a_new_leader_keeps_what_a_member_needs_that_installs_the_snapshot_of_th
     with world.small_scale():
         made, leader, away, other = with_one_far_behind(monkeypatch)
         sent, base = made.counts["snapshot sent"], leader.core.base_index
-        run_until(made, away.core.is_installing)
+        run_until(made, away.core.is_installing_snapshot)
         made.faults.transfer(other.name)
         run_until(made, lambda: other.core.base_index >= base + 75)
         assert made.counts["snapshot sent"] == sent + 1
@@ -295,7 +295,7 @@ def test_a_leader_whose_votes_arrived_late_is_in_touch_with_its_followers(monkey
     deliver, held = Host.deliver, []
 
     def holding_votes(host: Host, source: str, data: list[bytes]) -> None:
-        (message,) = framing.Reassembly().add(pb.RaftFrame.FromString(data[0]))
+        (message,) = framing.MessageReassembler().add(pb.RaftFrame.FromString(data[0]))
         if message.vote.granted and not message.vote.prevote:
             held.append((host, source, data))
         elif not held:

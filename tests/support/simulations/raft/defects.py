@@ -170,12 +170,12 @@ def damaged_snapshot_ignored() -> Iterator[None]:
         except SnapshotDamaged:
             return
 
-    def finish(self: snapshots.IncomingSnapshot) -> None:
+    def finish(self: snapshots.SnapshotFileWriter) -> None:
         self._file = None
         self._directory.rename(self._temporary, self._name)
         self._directory.sync()
 
-    with _patched(SnapshotStore, "chunks", forgiving), _patched(snapshots.IncomingSnapshot, "finish", finish):
+    with _patched(SnapshotStore, "chunks", forgiving), _patched(snapshots.SnapshotFileWriter, "finish", finish):
         yield
 
 

@@ -251,7 +251,7 @@ class Host:
         return [frame.SerializeToString() for frame in framing.frames([message])]
 
     def deliver(self, source: str, data: Bytes) -> None:
-        reassembly = framing.Reassembly()
+        reassembly = framing.MessageReassembler()
         messages = [message for piece in data for message in reassembly.add(pb.RaftFrame.FromString(piece))]
         for message in messages:
             self.links.post(self.core.message_received, source, message)
@@ -380,9 +380,9 @@ class CheckedCore(Core):
         self.counts["snapshot taken"] += 1
         super()._compact_log(snapshot)
 
-    def _finish_installing(self, snapshot: SnapshotFile) -> None:
+    def _finish_installing_snapshot(self, snapshot: SnapshotFile) -> None:
         self.counts["snapshot installed"] += 1
-        super()._finish_installing(snapshot)
+        super()._finish_installing_snapshot(snapshot)
         self.promises.stored = min(self.promises.stored, self.last_index)
 
     def log_truncated(self, index: int) -> None:

@@ -17,7 +17,7 @@ from orchestrator.core.raft.engine import MemberNode
 from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.proposals import overwritten_error
 from orchestrator.core.raft.replication import PeerProgress, Replication
-from orchestrator.core.raft.snapshots import IncomingSnapshot
+from orchestrator.core.raft.snapshots import SnapshotFileWriter
 
 
 @contextmanager
@@ -25,7 +25,7 @@ def applied_after_the_callbacks() -> Iterator[None]:
     """I: the applied index moves after all callbacks have run, so that a callback that raises applies an entry again."""
 
     def apply(self: Core) -> bool:
-        while not self.is_installing() and self.applied_index() < self.commit_index:
+        while not self.is_installing_snapshot() and self.applied_index() < self.commit_index:
             index = self.applied_index() + 1
             entry = self.entry(index)
             assert entry is not None
@@ -103,7 +103,7 @@ def batches_reset_one_another() -> Iterator[None]:
         progress = self.progress.setdefault(node.id, PeerProgress())
         following = self.next_index[node]
         if following <= self.base_index:
-            self._offer_snapshot(node, progress, now)
+            self._send_snapshot_if_due(node, progress, now)
             return
         self.sequence += 1
         message = pb.AppendEntries(term=self.term, sequence=self.sequence, commit_index=self.commit_index)
@@ -126,7 +126,7 @@ def batches_reset_one_another() -> Iterator[None]:
     original = Replication._on_append_response
     with (
         mock.patch.object(Replication, "_on_append_response", respond),
-        mock.patch.object(Replication, "_send_to", send),
+        mock.patch.object(Replication, "_send_entries_or_heartbeat", send),
         mock.patch.object(Replication, "_check_previous_entry", matches),
     ):
         yield
@@ -154,7 +154,7 @@ def snapshots_on_the_tick_thread() -> Iterator[None]:
     def take(self: Core, done: Any = None) -> None:
         index, term, configuration, produce = self.capture_applied_state()
         snapshot = self.snapshots.write(index, term, configuration, produce())
-        self.snapshots.remove_older(index)
+        self.snapshots.remove_older_than(index)
         self._compact_log(snapshot)
 
     with mock.patch.object(Core, "take_snapshot", take):
@@ -193,7 +193,7 @@ def snapshots_sent_again() -> Iterator[None]:
 
     original = Core.snapshot_received
     with (
-        mock.patch.object(Replication, "_offer_snapshot", offer),
+        mock.patch.object(Replication, "_send_snapshot_if_due", offer),
         mock.patch.object(Core, "snapshot_received", received),
     ):
         yield
@@ -206,10 +206,10 @@ def pickle_on_the_wire() -> Iterator[None]:
     def frames(messages: list[pb.RaftMessage]) -> Iterator[pb.RaftFrame]:
         yield pb.RaftFrame(fragment=pickle.dumps([message.SerializeToString() for message in messages]))
 
-    def add(self: framing.Reassembly, frame: pb.RaftFrame) -> list[pb.RaftMessage]:
+    def add(self: framing.MessageReassembler, frame: pb.RaftFrame) -> list[pb.RaftMessage]:
         return [pb.RaftMessage.FromString(data) for data in pickle.loads(frame.fragment)]
 
-    with mock.patch.object(framing, "frames", frames), mock.patch.object(framing.Reassembly, "add", add):
+    with mock.patch.object(framing, "frames", frames), mock.patch.object(framing.MessageReassembler, "add", add):
         yield
 
 
@@ -222,6 +222,6 @@ def pickle_on_the_disk() -> Iterator[None]:
             pickle.loads(data)
         original(self, data)
 
-    original = IncomingSnapshot.add
-    with mock.patch.object(IncomingSnapshot, "add", add):
+    original = SnapshotFileWriter.add
+    with mock.patch.object(SnapshotFileWriter, "add", add):
         yield

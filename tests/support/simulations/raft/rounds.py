@@ -20,7 +20,7 @@ from orchestrator.core.consensus import Committed, Member
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.engine import RaftRole
 from orchestrator.core.raft.proposals import Proposal
-from orchestrator.core.raft.status import responding_members
+from orchestrator.core.raft.status import connected_and_responding_ids
 from tests.support.linearizability import violations
 from tests.support.simulations.raft.hosts import Host, Promises
 from tests.support.simulations.raft.network import Network, VirtualLinks
@@ -245,7 +245,7 @@ class Rounds(World):
 
     def _remove(self, leader: Node, name: str) -> None:
         core = leader.core
-        self._change(leader, lambda now: membership.without_member(now, name, responding_members(core)))
+        self._change(leader, lambda now: membership.without_member(now, name, connected_and_responding_ids(core)))
 
     def _change(self, leader: Node, change: Any) -> None:
         self._changing_until = self.now + 2.0

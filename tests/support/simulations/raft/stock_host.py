@@ -167,7 +167,7 @@ class StockCore:
         self._transport.connected(node_id, up=False)
 
     def propose(self, proposal: Proposal) -> None:
-        proposal.begin()
+        proposal.mark_appended()
         self.member.put(proposal.command, callback=_answers(proposal))
 
     def read(self, done: Callable[[int | None], None]) -> None:
@@ -187,7 +187,7 @@ class StockCore:
         except SwarmError as error:
             proposal.end(error)
             return
-        proposal.begin()
+        proposal.mark_appended()
         for name in sorted({m.node_id for m in after.members} - {m.node_id for m in before.members}):
             self.member.addNodeToCluster(MemberNode(name), callback=_answers(proposal))
         for name in sorted({m.node_id for m in before.members} - {m.node_id for m in after.members}):

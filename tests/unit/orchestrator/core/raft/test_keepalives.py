@@ -14,11 +14,11 @@ def test_its_thread_sleeps_between_two_syncs_and_keeps_sending_during_each() -> 
     sender = KeepaliveSender(lambda peer, message: sent[peer].put(message), 0.001, clock.monotonic)
     sender.start()
     for peer, messages in sent.items():
-        sender.begin([peer], pb.RaftMessage())
+        sender.disk_sync_started([peer], pb.RaftMessage())
         clock.advance(1)
         for _ in range(3):
             messages.get(timeout=TIMEOUT)
-        sender.end()
+        sender.disk_sync_ended()
         eventually(lambda: not sender._has_work.is_set())
     sender.stop()
     eventually(lambda: not sender._thread.is_alive())
@@ -34,7 +34,7 @@ def test_it_speaks_only_while_the_disk_holds_the_member_for_long() -> None:
     message = pb.RaftMessage(append_entries=pb.AppendEntries(term=7, presence_only=True))
     sender = KeepaliveSender(transmit, 0.05, clock.monotonic)
     sender.send_keepalives()
-    sender.begin(["b", "c"], message)
+    sender.disk_sync_started(["b", "c"], message)
     sender.send_keepalives()
     assert sent == []
     clock.advance(0.06)
@@ -43,9 +43,9 @@ def test_it_speaks_only_while_the_disk_holds_the_member_for_long() -> None:
     clock.advance(MAX_KEEPALIVE_SECONDS)
     sender.send_keepalives()
     assert len(sent) == 2  # a disk that hangs for good costs the leadership
-    sender.end()
-    sender.begin(["b"], message)
-    sender.end()
+    sender.disk_sync_ended()
+    sender.disk_sync_started(["b"], message)
+    sender.disk_sync_ended()
     clock.advance(0.06)
     sender.send_keepalives()
     assert len(sent) == 2

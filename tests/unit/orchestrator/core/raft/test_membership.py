@@ -19,7 +19,7 @@ TWO = pb.RaftConfiguration(
 def test_a_node_with_another_log_is_another_member() -> None:
     assert membership.has_member(TWO, "b", "log-b")
     assert not membership.has_member(TWO, "b", "a new log")
-    with pytest.raises(FailedPrecondition, match="manager b has started a new Raft log"):
+    with pytest.raises(FailedPrecondition, match="manager b has lost its Raft log"):
         membership.with_learner(TWO, Member("b", "b:1", "a new log"))
     moved = membership.with_learner(TWO, Member("b", "b:2", "log-b"))
     assert moved.members[1] == pb.RaftMember(node_id="b", address="b:2", log_id="log-b")

@@ -71,7 +71,7 @@ async def test_a_member_that_the_majority_needs_moves_by_itself(lab: Lab, loops:
 async def test_a_leader_knows_that_it_has_moved_until_that_is_committed(lab: Lab) -> None:
     first, second = await lab.grow(2)
     await second.stop()
-    first.node.move(address := f"127.0.0.1:{free_port()}")
+    first.node.change_own_address(address := f"127.0.0.1:{free_port()}")
     with pytest.raises(SwarmError):
         await first.node.add_member(first.node.member, timeout=20)
     assert first.node.status().moved_to == address

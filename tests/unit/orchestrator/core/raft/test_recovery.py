@@ -55,7 +55,7 @@ def test_recovery_needs_a_log(tmp_path: Path) -> None:
 async def test_recovery_needs_a_member(lab: Lab) -> None:
     [only] = await lab.grow(1)
     await only.stop()
-    with pytest.raises(FailedPrecondition, match="was not a manager of this log"):
+    with pytest.raises(FailedPrecondition, match="is not a manager in the stored Raft log"):
         recovery.force_new_cluster(lab.directory / only.name, Member("stranger", "a:1"), dry_run=False)
     lab.managers.clear()
 

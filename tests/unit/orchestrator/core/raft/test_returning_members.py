@@ -103,7 +103,7 @@ async def test_a_demoted_manager_cannot_join_again_before_it_stops(lab: Lab) -> 
     first, second = await lab.grow(2)
     first.node.config = dataclasses.replace(first.node.config, why_unwanted={second.name: "it was demoted"}.get)
     await first.node.remove_member(second.name, timeout=10)
-    with pytest.raises(FailedPrecondition, match="may not join the log, because it was demoted"):
+    with pytest.raises(FailedPrecondition, match="may not join the other managers, because it was demoted"):
         await join_cluster([first.address], second.tls, second.node.member, 1.0)
     assert voters(first) == {first.name}
 

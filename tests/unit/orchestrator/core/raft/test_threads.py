@@ -23,7 +23,7 @@ async def test_a_response_arrives_after_a_callback_that_failed() -> None:
         raise ValueError("a defect")
 
     mail.post(fails)
-    assert await mail.call(lambda done: done("committed"), 20, "no answer") == "committed"
+    assert await mail.wait_for_callback(lambda done: done("committed"), 20, "no answer") == "committed"
 
 
 def test_members_may_come_and_go_while_a_caller_asks_which_are_reachable() -> None:
