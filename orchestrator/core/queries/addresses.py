@@ -6,7 +6,7 @@ from swarm.v1.types_pb2 import HostProblem, Node
 
 
 def find_lost_address_problem(node: Node) -> HostProblem | None:
-    """A connected node's report that its host no longer has the node's address, or None.
+    """The problem in which a connected node reports that its host no longer has its advertised IP address, or None.
 
     This problem explains why other nodes cannot reach the node."""
     reported = node.description.problems if takes_calls(node) else ()

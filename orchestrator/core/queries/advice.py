@@ -1,4 +1,4 @@
-"""Looks up the facts for advice to users (`swarm.text.advice`): where settings come from, and how to name nodes."""
+"""Looks up what the advice in messages to users needs: where an object's settings come from, and how to name a node."""
 
 from collections.abc import Iterable, Mapping
 

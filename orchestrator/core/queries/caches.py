@@ -1,7 +1,8 @@
 """Finds the named volumes that are caches because of the paths at which they are mounted. Pure.
 
-A *cache* is a volume whose files may be lost, so its tasks may start with an empty one on any node. Only the managers know
-this rule, so nodes keep the files of a cache. `roles.is_cache_volume` has the whole rule: it adds that the volume of a
+A *cache* is a volume whose files may be lost, so its tasks may start with an empty one on any node. A *cache path* has
+a directory named `cache` or `.cache` in it. Only the managers know this rule, so nodes keep the files of a cache.
+`roles.is_cache_volume` has the whole rule: it adds that the volume of a
 database is never a cache.
 """
 
@@ -20,8 +21,8 @@ def find_cache_user(snapshot: Snapshot, name: str) -> Service | None:
     """The service that uses the volume as a cache, or None. `name` may have placeholders.
 
     That service must be the only one that mounts the volume, apart from the commands of `service run`. All its mounts
-    of it must be writable and at a cache's path. The volume must be a plain local directory, with neither a single
-    writer nor a primary node."""
+    of it must be writable and at a cache path. The volume must be a plain local directory: it is not limited to one
+    writing container, has no copies or backups, and has never been moved."""
     if not snapshot.services.may_mount_as_cache(name):
         return None
     found = list(_mounts_of_volume(snapshot, name))

@@ -1,5 +1,7 @@
 """Says which resources and host ports a slot keeps on a node between two of its tasks. That is its *claim*. Pure.
 
+A *slot* is one replica of a service, such as `web.1`. A *successor* is the task that replaces another one in its slot.
+
 A task holds its reservations and host ports until it exits. Its slot then claims them for the next task, so that
 another waiting task does not get them.
 
@@ -48,7 +50,8 @@ class SlotResourceClaim:
 def resource_claim_of_exited_task(snapshot: Snapshot, exited: Task) -> SlotResourceClaim | None:
     """The resources and ports that an exited task keeps on its node.
 
-    None if the task had neither reservations nor host ports, or if it has low priority, as in a clone."""
+    None if the task had neither reservations nor host ports, or if it has low priority, as the tasks of a
+    cloned stack have."""
     if (revision := snapshot.revisions.get(exited.revision_id)) is None:
         return None
     sidecars = sidecar_revisions_of(snapshot, exited).values()
@@ -107,9 +110,9 @@ def _gets_successor(snapshot: Snapshot, exited: Task) -> bool:
 
 
 def resource_claims_for_rollback(snapshot: Snapshot, service: Service) -> Iterator[SlotResourceClaim]:
-    """The resources and ports that a rollback of the service would need, and that its update has freed.
+    """The resources and ports that the service's update has freed, and that a rollback would need again.
 
-    Each slot has at most one of these claims."""
+    The result has at most one claim for each slot."""
     is_rollback = service.update_status.state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_COMPLETED)
     rollback_target = service.revision_id if is_rollback else service.previous_revision_id
 
@@ -150,5 +153,5 @@ def _surplus_of_claim(snapshot: Snapshot, successor: Task, claim: SlotResourceCl
 
 
 def claim_sort_key(claim: SlotResourceClaim) -> tuple[int, str]:
-    """Sorts exited tasks whose slots want to keep the same resources. The newest comes first: it held them last."""
+    """Sorts claims that compete for the same resources. That of the newest task comes first, because it held them last."""
     return -claim.task.meta.created_index, claim.task.id

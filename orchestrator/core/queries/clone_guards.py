@@ -7,7 +7,7 @@ Only the proxies get these routes, and the clone's specs stay as they were writt
 and a guard that production adds later applies at once.
 
 A clone has other domains, so routes are matched by the path that the tasks receive. A path is guarded if production
-guards it on a domain of the same service, unless a route there makes just this path public. A route of the clone with a
+guards it on a domain of the same service, unless a route there makes exactly this path public. A route of the clone with a
 guard of its own stays as it is.
 """
 
@@ -84,9 +84,10 @@ def _original_routes(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route:
 
 
 def _production_routes_by_path(snapshot: Snapshot, clone: Stack, originals: Sequence[Route]) -> RoutesByTaskPath:
-    """The routes of production whose guards a clone takes, by the path that the tasks receive.
+    """The routes of production from which a clone copies guards, by the path that the tasks receive.
 
-    These are the `originals`, and the guarded routes of any service on their domains.
+    These are the `originals` (the routes that match the clone's route), and the guarded routes of any service on their
+    domains.
     """
     by_path = defaultdict[str, list[Route]](list)
     for original in originals:
@@ -104,7 +105,8 @@ def _production_route_for(by_path: RoutesByTaskPath, task_path: str, path: str, 
     """The production route whose guards the clone copies for a path. None if production has no route for the path.
 
     `domains` is the number of domains on which the clone serves the path without a guard. If production has fewer
-    public routes than that, one of these domains may stand for a guarded one. A guarded route is then preferred."""
+    public routes than that, one of these domains may correspond to a guarded domain of production. To be safe, a guarded
+    route is then preferred."""
     while task_path and task_path not in by_path:
         task_path = task_path.rpartition("/")[0]
     found = by_path.get(task_path, ())

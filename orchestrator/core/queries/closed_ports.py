@@ -16,7 +16,7 @@ def has_route_to_closed_port(service: Service, task: Task) -> bool:
 def show_route_problem(service: Service | None, shown: Task) -> None:
     """Appends the task's `route_problem` to its status message, or clears it if all routes now lead to open ports.
 
-    `shown` must be a copy of the task."""
+    `shown` is changed in place, so it must be a copy of the stored task."""
     if service is not None and _listens_on_all_route_ports(service, shown):
         shown.status.ClearField("cause")
         shown.status.ClearField("route_problem")

@@ -26,7 +26,7 @@ def promql_scope_of(snapshot: Snapshot, service: Service) -> Scope:
 
 
 def active_alerts(snapshot: Snapshot, service: Service) -> list[Alert]:
-    """The alerts that are evaluated. Clones and stopped services have none."""
+    """The service's alerts that Prometheus must evaluate. Empty if it is stopped, being removed, or in a cloned stack."""
     if not service.spec.alerts or service.removing or service.stopped or find_owning_clone(snapshot, service.spec.name):
         return []
     return list(service.spec.alerts)

@@ -26,8 +26,8 @@ def why_cannot_hold_floating_address(node: Node) -> str:
 def floating_address_election(snapshot: Snapshot) -> Election | None:
     """The settings with which the proxy nodes elect the one that holds the floating addresses.
 
-    None if there are no floating addresses. Also None while a restored swarm is on standby, because the original swarm
-    may still hold them."""
+    None if there are no floating addresses. Also None in a swarm that was restored from a backup and not yet resumed,
+    because the original swarm may still hold them."""
     cluster = snapshot.cluster
     if cluster is None or not cluster.spec.proxy.addresses or is_on_standby(cluster):
         return None

@@ -12,7 +12,7 @@ from swarm.v1.types_pb2 import Node
 def silence_deadline(node: Node | None, now: float, timeout: float = GAP_TIMEOUT) -> float | None:
     """The wall-clock time until which to wait for a node that is down because its heartbeats stopped.
 
-    None if the node is not down for that reason, or has been for `timeout` seconds."""
+    None if there is no reason to wait: the node is up, is down for another reason, or has been down for `timeout` seconds."""
     if node is None or not is_silent(node):
         return None
     since = seconds_of(node.status.since)

@@ -28,10 +28,10 @@ def is_isolated_node(snapshot: Snapshot, node_id: str) -> bool:
 
 
 def is_from_original_swarm(snapshot: Snapshot, meta: Meta) -> bool:
-    """Whether the swarm is restored and isolated, and the object was created by the original swarm.
+    """Whether the object with this `meta` was created by the original swarm. False unless this swarm is isolated.
 
-    Tasks may fail here only because they cannot reach the outside. So their failure says nothing about an update that
-    the original swarm began."""
+    In an isolated swarm, tasks may fail merely because they cannot reach the outside. So their failure says nothing about
+    an update that the original swarm began."""
     if not is_isolated(snapshot.cluster):
         return False
     new_nodes = (node for node in snapshot.nodes if is_isolated_node(snapshot, node.id))

@@ -43,8 +43,8 @@ def find_node(snapshot: Snapshot, reference: str, *, to_remove: bool = False) ->
     A host that left and joined again has two nodes with its name, and the old one is down. The name then means the new
     node, or the old one if `to_remove` is set.
 
-    A host chooses its own name, so it must not be able to pose as another node. So a name stays ambiguous if the other
-    node went down more than REJOIN_MARGIN seconds after this one joined. And a short id wins over a name."""
+    A host chooses its own name, and two rules keep it from posing as another node. A name stays ambiguous if the node
+    that is down went down more than REJOIN_MARGIN seconds after the other one joined. And a short id wins over a name."""
     named = snapshot.nodes.named(reference)
     if named and len(reference) >= SHORT_ID_LENGTH and snapshot.nodes.with_id_prefix(reference):
         named = ()

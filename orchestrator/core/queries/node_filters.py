@@ -84,7 +84,7 @@ class Refusals:
 
 @dataclass(frozen=True)
 class NodeRequirements:
-    """What the tasks of one revision of a service require of a node."""
+    """What the tasks of one version (*revision*) of a service require of a node."""
 
     constraints: Sequence[Constraint]
     resources: Resources
@@ -104,7 +104,7 @@ class NodeRequirements:
         return tuple(self.constraints), platforms, self.version.level, generation, tuple(self.plugins)
 
     def why_node_is_unsuitable(self, node: Node, refusals: Refusals, *, has_data: bool = False) -> Reason | None:
-        """Why the node cannot run the tasks, or None. Only facts that placing tasks does not change are checked.
+        """Why the node cannot run the tasks, or None. Free resources and ports are left to `why_node_has_no_room`.
 
         `has_data` says that the task's data is on this node. A full disk is then accepted, because it is better for the
         task than an empty volume elsewhere."""
@@ -125,10 +125,10 @@ class NodeRequirements:
         return (
             Reason.VERSION
             if is_old
-            else self._check_encryption_key(node, refusals) or self._check_volume_plugins(node, refusals)
+            else self._missing_key_reason(node, refusals) or self._missing_plugin_reason(node, refusals)
         )
 
-    def _check_volume_plugins(self, node: Node, refusals: Refusals) -> Reason | None:
+    def _missing_plugin_reason(self, node: Node, refusals: Refusals) -> Reason | None:
         for name in self.plugins:
             driver = volume_driver_on_node(node, name)
             if not driver.ready:
@@ -138,7 +138,7 @@ class NodeRequirements:
                 return Reason.PLUGIN
         return None
 
-    def _check_encryption_key(self, node: Node, refusals: Refusals) -> Reason | None:
+    def _missing_key_reason(self, node: Node, refusals: Refusals) -> Reason | None:
         if self.key is None or self.key.is_met_by(node):
             return None
         if error := node.description.mesh.error:
@@ -147,15 +147,16 @@ class NodeRequirements:
         return Reason.NO_KEY
 
     def why_node_has_no_room(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
-        """Why the node has no room for the task, or None: its resources or ports are taken, or a task is in the way.
+        """Why the node has no room for the task, or None. `tally` counts the node's tasks and free resources.
 
+        The node may lack resources or host ports, have the most replicas allowed, or run a service that must stay apart.
         A node that fails this check also fails it for all later tasks of the group that is being placed."""
         if (self.avoid or tally.avoided) and (names := tally.conflicts(task.service_name, self.avoid)):
             refusals.avoided.update(names)
             return Reason.AVOIDED
-        return self._check_free_resources(tally, task, refusals)
+        return self._lack_of_room_reason(tally, task, refusals)
 
-    def _check_free_resources(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
+    def _lack_of_room_reason(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
         if self.resources.nano_cpus > tally.nano_cpus:
             refusals.most_cpus = max(refusals.most_cpus, tally.nano_cpus)
             return Reason.CPU

@@ -22,7 +22,7 @@ def volume_driver_on_node(node: Node, name: str) -> VolumeDriver:
 
 
 def plugin_states_on_nodes(snapshot: Snapshot, plugin: Plugin) -> list[PluginOnNode]:
-    """The state of a managed plugin on each ready node."""
+    """For each ready node, the state there of a plugin that the swarm installs on all nodes."""
     ready = (node for node in snapshot.nodes if node.status.state == NODE_STATE_READY)
     return [_state_on_node(node, plugin) for node in sorted(ready, key=node_name)]
 

@@ -1,4 +1,4 @@
-"""Finds pods: a service of a stack together with the sidecar services that it runs as one unit.
+"""Finds pods: a service of a stack and its *sidecars*, which share its network namespace and run as one unit with it.
 
 The *main* service decides how many pods there are, where they run and when they are replaced. Its sidecars follow:
 
@@ -6,8 +6,8 @@ The *main* service decides how many pods there are, where they run and when they
   sidecars are. So the code for endpoints and updates need not know of pods.
 * Each task of a sidecar names the task that it belongs to (`Task.partner_id`), and has its slot and its node.
 
-Nothing stores which services form a pod; it follows from their specs. All other sidecars are *loose*: they have replicas and
-updates of their own, and join whichever partner they find.
+Nothing stores which services form a pod; it follows from their specs. A sidecar that is in no pod is *loose*: it has
+replicas and updates of its own, and joins any task of the other service.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -53,7 +53,7 @@ def pods_of(snapshot: Snapshot) -> Mapping[str, Pod]:
 def pod_of(snapshot: Snapshot, service_id: str) -> Pod | None:
     """The pod of a main service or of a sidecar. None if the service is in no pod.
 
-    The other pods are not computed, because a release calls this function after each write."""
+    Unlike `pods_of`, this does not compute all pods, because the deployment of a stack calls it after each write."""
     if (pods := _PODS.get(snapshot.services)) is not None:
         return pods.get(service_id)
     if (main := _main_or_self(snapshot.services, service_id)) is None:
@@ -80,10 +80,10 @@ def main_service_of(snapshot: Snapshot, service_id: str) -> Service | None:
 
 
 def check_pod(snapshot: Snapshot, service_id: str) -> None:
-    """Raises the exception, if any, that occurs in deciding whether the service belongs to a pod.
+    """Repeats the test of whether the service belongs to a pod, and lets any exception from it propagate.
 
-    `pod_of` suppresses that exception, because all services share its result, and users must still be able to update
-    this service.
+    `pod_of` suppresses such an exception, so that one broken spec does not affect other services, and users can still
+    correct it.
     """
     if (main := _main_or_self(snapshot.services, service_id)) is not None:
         for sidecar in snapshot.services.using_network_of(main.spec.name):

@@ -1,4 +1,4 @@
-"""Says which nodes must run a proxy."""
+"""Says which nodes must run a proxy: the swarm's reverse proxy, which serves the domains of services."""
 
 from swarm.specs.https.proxies import forgeable_constraints, is_proxy_node, meets
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, Cluster, Node
@@ -15,7 +15,7 @@ def proxy_nodes(snapshot: Snapshot) -> list[Node]:
 
 
 def is_proxy_address(snapshot: Snapshot, address: str) -> bool:
-    """Whether a node with this address may run a proxy, and with it the console."""
+    """Whether a node with this address may run a proxy, and so serve the swarm's web console."""
     nodes = (node for node in snapshot.nodes if node.description.address == address)
     return snapshot.cluster is not None and any(is_proxy_node(snapshot.cluster, node) for node in nodes)
 

@@ -1,7 +1,8 @@
 """Finds the members of a quorum, and says which are healthy.
 
-The label `swarm.quorum` declares that tasks replicate each other. The *members* are the slots of all services with the same
-name in that label. A slot stays a member while it has no running task, because the other members still count it.
+The label `swarm.quorum` declares that tasks replicate each other. They form a *quorum*: a cluster, such as etcd,
+that needs a majority. Its *members* are the slots (replicas) of all services with the same name in that label.
+A slot stays a member while it has no running task, because the other members still count it.
 
 Without the label, the managers protect no majority, and never group several services. But replicas that declare a
 volume for each slot are each other's *peers*. As with members, a move keeps them on different nodes, and a drain moves

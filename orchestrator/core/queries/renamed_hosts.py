@@ -1,6 +1,7 @@
 """Remembers the former names of hosts.
 
-A task stays on a renamed host if its constraint has a name that the host has had since the task was created.
+A running task may stay on a renamed host although its constraint names the old host name, if it was created before the
+renaming.
 """
 
 from swarm.basics.clock import seconds_of, timestamp
@@ -25,5 +26,5 @@ def matches_former_host_name(node: Node, constraint: Constraint, since: float = 
 
 
 def may_keep_task(node: Node, task: Task, constraint: Constraint) -> bool:
-    """Whether the node meets the constraint, or met it under a host name that it has had since the task was created."""
+    """Whether the node meets the constraint now, or met it until its host was renamed after the task's creation."""
     return constraint.allows(node) or matches_former_host_name(node, constraint, seconds_of(task.meta.created_at))

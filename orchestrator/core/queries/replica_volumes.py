@@ -48,7 +48,7 @@ def volume_sharing_of(snapshot: Snapshot, service: Service) -> VolumeSharing:
 
 
 def has_several_tasks(service: Service) -> bool:
-    """Whether the service has several replicas, may get them by autoscaling, or has a canary."""
+    """Whether the service has several replicas, may get them by autoscaling, or has extra tasks for a canary release."""
     return most_replicas(service.spec) > 1 or bool(service.canary.tasks)
 
 

@@ -29,7 +29,7 @@ def exited_by_itself(task: Task) -> bool:
 
 
 def failures_in_a_row(task: Task) -> int:
-    """How many tasks of the slot have exited in a row, including `task`. 0 if `task` ran for STABLE_AFTER."""
+    """How many tasks of the slot have exited in a row, including `task`. 0 if `task` ran for at least STABLE_AFTER seconds."""
     return 0 if running_seconds(task) >= STABLE_AFTER else task.consecutive_failures + 1
 
 

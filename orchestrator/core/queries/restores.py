@@ -1,4 +1,4 @@
-"""Says whether the restore of a stack runs, what it waits for, whether it has failed halfway, and whose backups are read."""
+"""Answers questions about the restore of a stack from backups: does it run, what does it wait for, did it fail halfway?"""
 
 from swarm.basics.names import some_of, task_name
 from swarm.v1.stacks_pb2 import Stack, StackRestore
@@ -17,7 +17,8 @@ def is_restore_running(restore: StackRestore) -> bool:
 def is_half_restored(snapshot: Snapshot, stack: Stack) -> bool:
     """Whether a restore has begun to replace the stack's volumes, and has not finished.
 
-    After a failure, a user who starts all its services accepts the volumes as they are."""
+    A failed restore is half done until a user starts all the services that it has stopped, and so accepts the volumes as
+    they are."""
     if stack.restore.stage not in (StackRestore.STAGE_REPLACING, StackRestore.STAGE_STARTING):
         return False
     return not stack.restore.error or bool(services_stopped_by_restore(snapshot, stack))
@@ -56,9 +57,9 @@ def describe_restore_wait(snapshot: Snapshot, stack: Stack) -> str:
 
 
 def are_backups_being_restored(snapshot: Snapshot, volume: str) -> bool:
-    """Whether the restore of a stack, or a clone from backups, still needs a backup of this volume.
+    """Whether a backup of this volume is still needed to restore a stack, or to fill a cloned stack with data.
 
-    The scheduled test restores of backups (*proofs*) use these clones."""
+    The scheduled test restores of backups use such cloned stacks too."""
     for stack in snapshot.table(kinds.STACK):
         restore, clone = stack.restore, stack.copy
         if is_restore_running(restore) and any(each.name == volume for each in restore.volumes):

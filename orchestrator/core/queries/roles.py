@@ -1,4 +1,4 @@
-"""Says whether a service is a database, an application or undeclared, and why. That is its *role*. Pure.
+"""Says whether a service is a database, an application, or *undeclared* (not known to be either). That is its *role*. Pure.
 
 The role decides how updates, moves and failures treat the service's data; see docs/guides/data.md. It depends only on what
 the user has declared, and on what nodes have seen. A *cache* is a volume whose files may be lost.
@@ -54,8 +54,8 @@ class Role(NamedTuple):
 def role_of(snapshot: Snapshot, service: types.Service) -> Role:
     """Whether the service is a database, an application or undeclared, and why.
 
-    The first of these decides: the label `swarm.database`, a standard database port, the role that an upgrade has
-    recorded, a domain. Only a service that may keep data can be a database."""
+    The first of these decides: the label `swarm.database`, a standard database port, the role that an earlier
+    version of swarmctl gave it, a domain. Only a service that may keep data can be a database."""
     spec, original = service.spec, _original_of(snapshot, service)
     label = label_of(spec, DATABASE_LABEL)
     if label is False:
@@ -67,7 +67,9 @@ def role_of(snapshot: Snapshot, service: types.Service) -> Role:
         if port := database_port(spec, seen):
             return Role(types.DATA_ROLE_DATABASE, f"it uses port {port}")
         if (earlier := original.earlier_role).role:
-            return Role(earlier.role, f"an upgrade has recorded that, because {earlier.sign}", is_recorded=True)
+            return Role(
+                earlier.role, f"an earlier version of swarmctl treated it so, because {earlier.sign}", is_recorded=True
+            )
     if spec.routes or original.spec.routes:
         return Role(types.DATA_ROLE_APPLICATION, "it has a domain")
     return Role(types.DATA_ROLE_UNDECLARED, f"it has no domain, no port of a database, and no label {DATABASE_LABEL}")
@@ -103,13 +105,13 @@ def is_cache_mount(snapshot: Snapshot, mount: types.Mount) -> bool:
 
 
 def may_keep_data(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the service is no job, and has a writable mount or a `VOLUME` outside the system's paths."""
+    """Whether the service has a writable mount or a `VOLUME` of its image outside the system's paths. False for a job."""
     has_mount = has_writable_mount(service.spec) or snapshot.tasks.has_task_with_anonymous_volume(service.id)
     return has_mount and not is_job(service.spec)
 
 
 def has_data(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the service writes to a named volume that is no cache, or its tasks have written data to another mount.
+    """Whether the service writes to a named volume other than a cache, or has written to a bind mount or anonymous volume.
 
     A database with a writable bind mount has data even before a node has seen a write."""
     spec = service.spec
@@ -149,7 +151,8 @@ def _original_of(snapshot: Snapshot, service: types.Service) -> types.Service:
 
 
 def may_fail_with_stack(snapshot: Snapshot, service: types.Service, changing: Iterable[types.Service]) -> bool:
-    """Whether the service's update may be marked as failed if its stack fails. `changing` are also being updated.
+    """Whether the service's update may be marked as failed when the deployment of its stack fails.
 
-    A database may be unable to roll back. So its update fails only if all the `changing` services are databases."""
+    `changing` are the services that are being updated too. A database may be unable to roll back. So its update fails only
+    if all the `changing` services are databases."""
     return not is_database(snapshot, service) or all(is_database(snapshot, each) for each in changing)

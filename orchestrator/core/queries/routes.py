@@ -13,7 +13,7 @@ from orchestrator.core.store.snapshot import Snapshot
 def console_service(snapshot: Snapshot) -> Service | None:
     """The swarm's web console in the form of a service that has only a route. None while the console is off.
 
-    The route refers to the newest version of its secret.
+    If the route needs a secret, it gets the newest version of that secret.
     """
     if snapshot.cluster is None or not snapshot.cluster.spec.console.domain:
         return None
@@ -31,7 +31,9 @@ def services_with_routes(snapshot: Snapshot) -> tuple[Service, ...]:
 
 
 def closed_login_message(snapshot: Snapshot, spec: ServiceSpec) -> str:
-    """A message that names the routes with `login` that are closed because the console is off. Empty if none is."""
+    """The message for a service whose routes have the option `login` while the console, which logs visitors in, is off.
+
+    Such routes let nobody in. Empty if the console is on, or if no route has that option."""
     names = [route_name(route) for route in open_routes(spec) if route.login]
     if not names or console_service(snapshot):
         return ""

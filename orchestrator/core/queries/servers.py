@@ -15,6 +15,6 @@ def is_public(service: Service) -> bool:
 
 
 def is_server(service: Service, tasks: Iterable[Task]) -> bool:
-    """Whether the service is no job, and is public or has listened on a port. `tasks` are some or all of its tasks."""
+    """Whether the service has a domain or a published port, or one of its `tasks` has listened on a port. False for a job."""
     has_listened = (task.status.open_ports or task.expected.ports for task in tasks)
     return not is_job(service.spec) and (is_public(service) or any(has_listened))

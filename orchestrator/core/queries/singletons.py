@@ -3,9 +3,10 @@
 A *singleton* is a service whose task must never run twice. Its task runs only with a *lease*, the managers' permission.
 
 A task gets its lease only after all older tasks of its slot have certainly stopped. So two tasks never overlap, whatever the
-controllers decide. They only have to stop the older task. The runs of a job share their slots. The tasks of a removed service
-come before all tasks of a new service with the same name. The same holds for a task that has a lease because it is the
-only writer of shared storage.
+controllers decide. They only have to stop the older task.
+
+Older tasks include those of a job's earlier runs, and all tasks of a removed service with the same name. These rules also
+apply to a task that needs a lease because it must be the only one that writes to shared storage.
 """
 
 from collections.abc import Iterator
@@ -24,7 +25,7 @@ from orchestrator.core.store.task_table import slot_key
 
 
 def may_hold_lease(task: Task) -> bool:
-    """Whether the task needs a lease, and may run now or later."""
+    """Whether the task is one that needs a lease, and is not yet known to have stopped."""
     return task.lease in (TASK_LEASE_RENEWED, TASK_LEASE_REVOKED) and not is_confirmed_stopped(task)
 
 
@@ -48,9 +49,9 @@ def awaited_predecessor(snapshot: Snapshot, task: Task) -> Task | None:
 
 
 def mutually_exclusive_tasks(snapshot: Snapshot, task: Task) -> Iterator[Task]:
-    """The tasks that must not run together with this one, and may run now or later."""
+    """The tasks that must not run together with this one, and are not yet known to have stopped."""
     for other in (*_tasks_of_slot(snapshot, task), *_tasks_of_removed_services(snapshot, task)):
-        if other.id != task.id and (may_hold_lease(other) if other.lease else _runs_without_lease(snapshot, other)):
+        if other.id != task.id and (may_hold_lease(other) if other.lease else _may_run_without_lease(snapshot, other)):
             yield other
 
 
@@ -71,8 +72,8 @@ def _tasks_of_removed_services(snapshot: Snapshot, task: Task) -> Iterator[Task]
             )
 
 
-def _runs_without_lease(snapshot: Snapshot, task: Task) -> bool:
-    """Whether a task may still run that was created before its service became a singleton, and so has no lease.
+def _may_run_without_lease(snapshot: Snapshot, task: Task) -> bool:
+    """Whether a task that has no lease, because it is from before its service became a singleton, may still be running.
 
     False on a lost node, because nothing can stop the task there."""
     node = snapshot.nodes.get(task.node_id)

@@ -21,7 +21,7 @@ def services_in_same_stack(snapshot: Snapshot, service: Service) -> list[Service
 
 
 def stack_names(snapshot: Snapshot) -> set[str]:
-    """The names of the stacks that have services, a history of releases, or a repository or images that they follow."""
+    """The names of all stacks: those with services or past releases, and those set to deploy from Git or from image tags."""
     stored = [each.spec.name for each in snapshot.table(kinds.STACK)]
     stored += (each.spec.name for each in snapshot.table(kinds.SOURCE))
     return {*stored, *(each.spec.labels.get(STACK_LABEL, "") for each in snapshot.services)} - {""}

@@ -62,7 +62,9 @@ class NodeTally:
         return len(ids) if offer.ids else offer.count - sum(each.count for each in held), ids
 
     def choose(self, wanted: Resources, given_up: Iterable[GenericResource] = ()) -> list[GenericResource] | None:
-        """Chooses the generic resources for a task. None if the node lacks some."""
+        """Chooses which of the node's generic resources, such as GPUs, a task gets. None if too few are free.
+
+        Nothing is reserved. `given_up`, which a stopping task is about to release, may be chosen too."""
         chosen = []
         for each in wanted.shared:
             offer = self.offered_resources(each.kind)
@@ -86,7 +88,7 @@ class NodeTally:
         return sorted(ids, key=users.__getitem__)
 
     def take(self, task: Task, wanted: Resources, avoid: Iterable[Avoidance]) -> None:
-        """Adds a task that was just placed on this node."""
+        """Counts a task that was just placed on this node, and subtracts its reservations `wanted` from the free resources."""
         self.add_service(task.service_name, avoid)
         self.held += task.resources
         self.nano_cpus -= wanted.nano_cpus
@@ -123,9 +125,9 @@ class NodeTally:
 def tally_node(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
     """Counts the tasks and free resources of one node.
 
-    A stopping task holds its resources until it has exited. Its slot may then keep them for the next task (`claims`).
-    The resources of the revision with the id `without` are left free. So are the CPU and memory reservations of tasks
-    with low priority (see `scheduler.preemption`)."""
+    A stopping task holds its resources until it has exited. They may then stay reserved for the task that replaces it
+    (`claims`). `without` is the id of a service's revision; what its tasks use is counted as free. So are the CPU and
+    memory reservations of tasks with low priority (see `scheduler.preemption`)."""
     resources = node.description.resources
     made = NodeTally(node, resources.nano_cpus, resources.memory_bytes - node.description.memory_reserve_bytes, 0)
     for (revision_id, is_wanted), count in snapshot.tasks.count_resource_holders(node.id).items():

@@ -1,6 +1,6 @@
 """The constraints and limits that a service's tasks get from the team that owns the service.
 
-These rules are not written into the spec, so a change of the team does not make a stack differ from its last release.
+These rules are not written into the spec, so a stack still matches its last deployment after its team's rules change.
 """
 
 from swarm.specs.teams.limits import task_limits
@@ -19,7 +19,9 @@ def constraints_of(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
 
 
 def limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
-    """The limits that a service's tasks get from its team, and from the clone that it belongs to."""
+    """The limits that a service's tasks get from its team.
+
+    In a cloned stack, the tasks also get copies of their host paths, and may connect only where the clone allows."""
     limits = team_limits_for(snapshot, service_name)
     if stack := find_owning_clone(snapshot, service_name):
         limits.copies_host_paths = True
@@ -29,7 +31,7 @@ def limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
 
 
 def limits_on_node(snapshot: Snapshot, node_id: str, of_service: TaskLimits) -> TaskLimits:
-    """The service's limits on this node. An isolated node of a restored swarm also blocks all outgoing connections."""
+    """The service's limits on this node. A node that tests the restore of a swarm also blocks all outgoing connections."""
     if not is_isolated_node(snapshot, node_id):
         return of_service
     limits = TaskLimits()

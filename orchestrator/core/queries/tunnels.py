@@ -1,4 +1,4 @@
-"""Says where a node's tunnels end, and which networks they can carry."""
+"""Says at which address a node's overlay tunnels (VXLAN or WireGuard) end, and which networks they can carry."""
 
 from swarm.v1.types_pb2 import Node
 

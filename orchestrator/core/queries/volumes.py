@@ -27,14 +27,14 @@ def declaration_of(snapshot: Snapshot, mount: Mount) -> Volume:
 
 
 def volume_pins_tasks(snapshot: Snapshot, name: str, mounted: Iterable[VolumeSpec]) -> bool:
-    """Whether tasks must run on the node that has the volume: it is a local directory, and no cache.
+    """Whether tasks must run on the node that has the volume, because it is a local directory and not a cache.
 
     `mounted` are the volume specs in its mounts."""
     return binds(volume_named(snapshot, name).spec, *mounted) and not is_cache_volume(snapshot, name)
 
 
 def mount_pins_tasks(snapshot: Snapshot, mount: Mount, declared: Volume | None = None) -> bool:
-    """Whether tasks must run on the node that has the mount's volume: it is a local directory, and no cache.
+    """Whether tasks must run on the node that has the mount's volume, because it is a local directory and not a cache.
 
     `declared` is used instead of the mount's declaration, for example to ask about the volume of one slot."""
     declared = declared or declaration_of(snapshot, mount)

@@ -1,7 +1,7 @@
 """Links findings to the findings that cause them, so that clients can show one cause as one problem. Pure.
 
 A check names the causes of its finding with `caused_by`. It reads them from typed state, never from a message. It names
-none unless they explain the whole finding. It need not know whether the other checks report these causes, because
+causes only if they explain the whole finding. It need not know whether the other checks report these causes, because
 `with_listed_causes` drops those that are not in the list. `orchestrator.wording.findings` does the grouping.
 """
 
@@ -42,14 +42,14 @@ def caused_by(causes: Causes, found: Finding, *, short_problem: str = "", needs_
 
 
 def causes_if_down(node: Node | None) -> Causes:
-    """The findings that may report the node as down. Empty if it is up, has left or was removed."""
+    """References to each finding that could report this node as down. Empty if it is up, has left or was removed."""
     if node is None or node.status.state != NODE_STATE_DOWN or has_left(node):
         return ()
     return [cause(type_, node_name(node), kind) for type_, kind in _DOWN]
 
 
 def causes_if_down_or_full(node: Node | None) -> Causes:
-    """The findings that may say why the node takes no new tasks and no copies: it is down, or its disk is full."""
+    """References to each finding that could report this node as down, or its disk as full. Empty if it is neither."""
     if node is not None and node.status.state != NODE_STATE_DOWN:
         is_full = any(problem.kind == DISK_FULL for problem in node.description.problems)
         return [FindingKey(type="node", name=node_name(node), kind=DISK_FULL)] if is_full else ()
@@ -57,7 +57,7 @@ def causes_if_down_or_full(node: Node | None) -> Causes:
 
 
 def causes_of_all(parts: Iterable[Causes]) -> Causes:
-    """The causes of a finding with several parts, such as missing tasks. Empty if any part has no known cause."""
+    """Joins the causes of a finding's parts, such as one part for each missing task. Empty if any part has no known cause."""
     found: list[FindingKey] = []
     for causes in parts:
         if not causes:
@@ -72,9 +72,9 @@ def identity_of(found: Finding | FindingKey) -> tuple[str, str, str]:
 
 
 def with_listed_causes(findings: Sequence[Finding]) -> list[Finding]:
-    """Returns the findings without duplicate causes, and without causes that are notes or are not in this list.
+    """Returns the findings, each with only those of its causes that are themselves problems in this list.
 
-    The arguments are not changed."""
+    A cause that is missing from the list, is only a note, or is named twice is dropped. The arguments are not changed."""
     problems = {identity_of(each) for each in findings if not each.note}
 
     def without_unlisted_causes(found: Finding) -> Finding:

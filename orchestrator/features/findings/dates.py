@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 class FindingDates:
     """Remembers when each finding first appeared.
 
-    All times are wall-clock times. `file` has the dates of the previous process."""
+    All times are wall-clock times. `file` keeps the dates across restarts of the manager."""
 
     def __init__(self, file: Path | None = None) -> None:
         self._file = file
@@ -39,7 +39,7 @@ class FindingDates:
             if not own or each.kind == "crashing":
                 each.since.CopyFrom(timestamp(self._dates[key]))
 
-    def known(self) -> dict[Key, float]:
+    def as_dict(self) -> dict[Key, float]:
         """A copy of all dates, which another thread may read."""
         return dict(self._dates)
 
@@ -55,7 +55,10 @@ class FindingDates:
                 write_atomically(self._file, json.dumps([[*key, at] for key, at in dates.items()]).encode())
                 self._written = dates
             except OSError as error:
-                log.warning("the dates of the findings cannot be kept for the next start: %s", error)
+                log.warning(
+                    "cannot save when each problem began, so `swarmctl status` may show later times after a restart: %s",
+                    error,
+                )
 
 
 def _read_dates(file: Path) -> dict[Key, float]:
@@ -64,5 +67,7 @@ def _read_dates(file: Path) -> dict[Key, float]:
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, TypeError) as error:
-        log.warning("the dates of the findings in %s cannot be read, so they begin now: %s", file, error)
+        log.warning(
+            "cannot read from %s when each problem began, so `swarmctl status` may show later times: %s", file, error
+        )
         return {}

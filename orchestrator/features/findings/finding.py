@@ -1,4 +1,8 @@
-"""Defines the fields and kinds of findings, and `Observed`: what a manager knows besides the replicated state."""
+"""Defines the fields and kinds of findings, and `Observed`: what a manager knows besides the replicated state.
+
+A *finding* is one entry of `swarmctl status`: a problem or a note about one object, with advice. A *check* is a function that
+makes findings.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -92,9 +96,9 @@ class FailedScrape(NamedTuple):
 
 
 class UnscrapedService(NamedTuple):
-    """A service with the label `prometheus.port` whose metrics Prometheus fails to read through the agents, or does not try to.
+    """A service that has the label `prometheus.port`, but whose metrics Prometheus does not get through the agents.
 
-    Times are wall-clock times."""
+    Either the scrapes fail, or Prometheus does not attempt them. Times are wall-clock times."""
 
     since: float
     seen_at: float
@@ -185,10 +189,10 @@ def finding(
 ) -> Finding:
     """Makes a finding.
 
-    `problem` completes a sentence that begins with type and name. `swarm.text.advice` makes the commands in `advice`.
-
-    `kind` never changes: it identifies the finding in alerts and notifications. `since` is a wall-clock time. If
-    the state does not hold it, leave it out: `dates` adds it."""
+    `problem` completes a sentence that begins with the type and the name, as in "service web" + "is down". The commands in
+    `advice` come from `swarm.text.advice`. `kind` must stay stable, because it identifies the finding in alerts and
+    notifications. `since` is the wall-clock time at which the problem began. If that is not known, leave it out, and the
+    module `dates` adds it."""
     name, problem = without_arrow(name), without_arrow(problem)  # nodes write parts of both
     made = Finding(
         type=type_, name=name, kind=kind, problem=problem, advice=advice, severity=severity, note=severity == NOTE

@@ -99,7 +99,7 @@ class Observer:
             has_just_started=self._has_just_started,
             losses=lost,
             lost_at=times_of_recent_node_failures(self._store.history, self._clock.wall()),
-            dates=self.dates.known(),
+            dates=self.dates.as_dict(),
             undelivered=self.undelivered,
             stale_records=dict(self.stale_records),
             failing=self._failing,
@@ -131,9 +131,9 @@ class Observer:
             await sleep_about(TRAFFIC_INTERVAL)
 
     async def watch_start(self, are_node_states_current: Callable[[], bool]) -> None:
-        """Sets `Observed.has_just_started` until the nodes have reported what happened while no manager ran.
+        """Keeps `Observed.has_just_started` true until the nodes have reported what happened while no manager ran.
 
-        If the leader only changes among running managers, no report is missed. So this runs only once in a process."""
+        This runs only once, at the manager's start, because a later change of the leader misses no reports."""
         self._has_just_started = True
         while not are_node_states_current():  # no event announces it
             await sleep_about(START_INTERVAL)
@@ -156,8 +156,8 @@ class Observer:
     async def update_dates(self) -> None:
         """Records the dates of new findings, and forgets those of findings that are over.
 
-        A manager forgets none without a leader, or just after its start, because it cannot tell then that a problem is
-        over."""
+        Nothing is forgotten while there is no leader, or just after this manager's start, because it cannot tell then
+        whether a problem is over."""
         is_informed = bool(self._consensus.leadership().leader_id) and not self._has_just_started
         found = await self.findings()
         if is_informed:

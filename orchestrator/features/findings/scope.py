@@ -51,7 +51,7 @@ def find_scope(snapshot: Snapshot, reference: str) -> Scope:
 def findings_in_scope(
     snapshot: Snapshot, findings: Sequence[Finding], scope: Scope, *, has_leader: bool
 ) -> list[Finding]:
-    """The findings about the scope's objects and the nodes that run its tasks, and all their causes.
+    """The findings about the stack or service, about its objects and the nodes that run its tasks, and all their causes.
 
     The result also has the findings that say why the list may be incomplete or outdated."""
     subjects, stacks = _objects_in_scope(snapshot, scope), stack_names(snapshot)

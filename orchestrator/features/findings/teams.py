@@ -54,8 +54,8 @@ def visible_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Pe
     """The findings that the caller may see.
 
     A team member sees the findings of the member's teams, and some findings of the nodes that run their tasks. A member
-    also sees if the list may be incomplete, because that may hide problems of the team. If the member may not see the causes
-    of a finding, that finding is shown as a separate problem."""
+    also sees the findings which say that the list may be incomplete, because problems of the team may then be missing. If
+    the member may not see the causes of a finding, that finding is shown as a separate problem."""
     if not is_team_member(caller):
         return list(findings)
     visibility = VisibilityFilter(snapshot, caller)

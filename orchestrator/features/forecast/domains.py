@@ -1,4 +1,7 @@
-"""Forecasts the effect on each domain. A domain needs a reachable proxy, and the services of its routes."""
+"""Forecasts the effect on each domain. A domain needs a reachable proxy, and the services of its routes.
+
+An *effect* says what would happen to one object if the simulated nodes were lost. A *proxy* is the swarm's reverse proxy.
+"""
 
 from collections.abc import Sequence
 
@@ -38,7 +41,7 @@ def _proxy_outcome(simulation: Simulation) -> tuple[str, str, str]:
     if not left or (floats and all(map(why_cannot_hold_floating_address, left))):
         return (
             NEEDS_PERSON,
-            "no proxy node would be left for it",
+            "no proxy node would be left to serve it",
             f"let more nodes be proxies: {command_to_choose_proxies(simulation.before)}",
         )
     if any(node.description.proxy_addresses for node in lost):

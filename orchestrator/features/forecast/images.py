@@ -1,4 +1,8 @@
-"""Forecasts the effect on images: those that only lost nodes keep, and those that a failover node could not fetch."""
+"""Forecasts which images would be missing after the loss of nodes.
+
+These are the images that only the lost nodes have, and those that a node could not pull although it would take over a
+service's volume.
+"""
 
 from collections.abc import Iterator, Sequence
 
@@ -25,7 +29,7 @@ def failed_pull_effects(simulation: Simulation, services: Sequence[Service]) -> 
     """Returns an effect for each image that a service would need after a failover, but that the new node has failed to pull."""
     effects: dict[str, Effect] = {}
     for service in services:
-        for node in _new_primary_nodes(simulation, service):
+        for node in _nodes_taking_over_volumes(simulation, service):
             needed = {(service.id, image.name, image.digest) for image in images_of(simulation.before, service)}
             for failure in node.description.failed_fetches:
                 if (failure.service_id, failure.name, failure.digest) in needed:
@@ -39,8 +43,8 @@ def failed_pull_effects(simulation: Simulation, services: Sequence[Service]) -> 
     return list(effects.values())
 
 
-def _new_primary_nodes(simulation: Simulation, service: Service) -> list[Node]:
-    """The nodes that become the primary nodes of the service's volumes."""
+def _nodes_taking_over_volumes(simulation: Simulation, service: Service) -> list[Node]:
+    """The nodes to which the service's volumes fail over or move in the simulation."""
     leaving = (
         each for each in failover_volumes(simulation.before, service) if each.home.node_id in simulation.node_ids
     )

@@ -1,7 +1,7 @@
 """Decides whether a node may be stopped or removed now. `node reboot` and `node replace` wait for that.
 
-A `Shortage` describes tasks, volume copies or image copies that the swarm lacks. The check counts ready tasks, so it also
-protects a database that replicates itself, whose forecast is "unknown".
+A `Shortage` describes tasks, volume copies or image copies that the swarm lacks. The check counts ready tasks instead of
+simulating the stop. So it also protects a database that replicates itself, for which a simulation cannot tell the outcome.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,6 +1,7 @@
 """Forecasts the effect on services that replicate their own data.
 
-Services with the label `swarm.quorum` keep working while a majority of their members does.
+Services with the same value in the label `swarm.quorum` form a *quorum*: a cluster, such as etcd, whose *members* are their
+replicas. It keeps working while a majority of the members does. An *effect* says what would happen to one object.
 """
 
 from collections.abc import Sequence
@@ -17,7 +18,10 @@ from orchestrator.core.queries.quorums import QuorumMember, majority_of, members
 from orchestrator.features.forecast.simulation import Simulation
 from orchestrator.features.forecast.volumes import MORE_MANAGERS
 
-_DECLARE = f"if they replicate each other, give them the label {QUORUM_LABEL}=NAME, and no failover"
+_DECLARE = (
+    f"if they replicate each other, give them all the label {QUORUM_LABEL}=NAME, with one shared name, "
+    "and do not enable failover for their volumes"
+)
 
 
 def set_member_outcome(simulation: Simulation, quorum: Quorum, effect: Effect, volumes: list[Effect]) -> None:
@@ -38,7 +42,7 @@ def set_member_outcome(simulation: Simulation, quorum: Quorum, effect: Effect, v
             effect.reason = f"its quorum {quorum.name} would keep a majority, {left}, and so all its data"
         if effect.reason and not simulation.has_quorum:
             effect.outcome, effect.advice = UNKNOWN, MORE_MANAGERS
-            effect.reason += "; but no manager would take the lost ones out of the load balancers"
+            effect.reason += "; but no manager would take the lost tasks out of the load balancers"
     elif len(healthy) >= needed:
         effect.outcome = LOSES_DATA if volumes else RETURNS
         effect.reason = f"its quorum {quorum.name} would keep only {left}, until the others start on other nodes"
@@ -60,9 +64,10 @@ def _advice_to_keep_majority(simulation: Simulation, members: Sequence[QuorumMem
 def adjust_member_volume_effects(
     peers: Sequence[ServiceSpec], volumes: Sequence[Effect], *, others_stay: bool, is_declared: bool
 ) -> None:
-    """Adjusts the effects on the lost volumes of a cluster's member, whose peers may have the same data.
+    """Corrects the forecast for the lost volumes of a member, because the other members may have the same data.
 
-    The advice must not suggest a failover, which could break the cluster."""
+    The usual advice to enable failover is replaced, because a failover could break the cluster. If other members stay up,
+    a volume that would need a user gets the outcome UNKNOWN. `is_declared` says that the services have the label."""
     for volume in volumes:
         volume.advice = "" if is_declared else f"{_describe_cluster_guess(peers)}; {_DECLARE}"
         if others_stay and volume.outcome == NEEDS_PERSON:

@@ -1,4 +1,8 @@
-"""Builds the forecast for one scenario, and the sentence that summarizes several forecasts."""
+"""Builds the forecast for one scenario, and the sentence that summarizes several forecasts.
+
+An *effect* says what would happen to one object, such as a service or a volume. A dependency is *guessed* if no setting
+states it, and the two services only share a stack and a network.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -61,8 +65,8 @@ def forecast(
 ) -> Forecast:
     """Simulates the scenario on the whole swarm, and returns the effects on `services`, the worst first.
 
-    The result also has the images and unused volumes for which `sees(type, name)` is true. With `is_brief`, it omits
-    these images, and the unused volumes that a drain would not move."""
+    The result also has the effects on images and unused volumes, if the caller may see them (`sees(type, name)`). With
+    `is_brief`, it omits the lost images, and the unused volumes that a drain would not move."""
     simulation = Simulation(snapshot, {node.id for node in scenario.nodes}, now, has_quorum=scenario.keeps_quorum)
     (simulation.shut_down if scenario.shuts_down else simulation.run)(scenario.changes)
     data = data_on_lost_nodes(simulation)
@@ -134,12 +138,15 @@ def _urgency_sort_key(effect: Effect) -> tuple[int, int, bool, str]:
 
 
 def _is_avoidable_risk(effect: Effect) -> bool:
-    """Whether the effect is an outage that needs a user, or a greater loss than the volume's settings accept."""
+    """Whether the effect is an outage that only a user could end, or a loss of more writes than the volume's settings
+    accept."""
     return effect.outcome in (NEEDS_PERSON, LOSES_DATA) and not effect.is_routine
 
 
 def _rests_on_guessed_dependency(effect: Effect) -> bool:
-    """Whether the effect is a brief outage that rests on a guessed dependency. No other brief outage has advice."""
+    """Whether the effect is a brief outage that is forecast only because of a guessed dependency.
+
+    Such an effect is recognized by its advice, which no other brief outage has."""
     return effect.outcome == RETURNS and bool(effect.advice)
 
 

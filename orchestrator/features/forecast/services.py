@@ -1,4 +1,8 @@
-"""Forecasts the effect on each service, from its own tasks, its volumes, and the services that it needs."""
+"""Forecasts the effect on each service, from its own tasks, its volumes, and the services that it needs.
+
+An *effect* says what would happen to one object if the simulated nodes were lost. A service's *clients* are the services
+that need it.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
@@ -58,7 +62,10 @@ def _set_service_outcome(
     simulation: Simulation, service: types.Service, effect: Effect, volumes: Sequence[Effect], problem: str
 ) -> None:
     if not simulation.is_complete:
-        effect.outcome, effect.reason = UNKNOWN, "the forecast needed too many steps"
+        effect.outcome, effect.reason = (
+            UNKNOWN,
+            "the simulation reached its limit of steps before the swarm had settled",
+        )
         return
     if is_job(service.spec):
         demand = all_node_requirements(simulation.after, service.id, service.spec.task)
@@ -97,7 +104,7 @@ def _set_outcome_without_outage(
                 volume.reason = f"the other tasks of {effect.name} may have the same data"
     elif effect.reason and not simulation.has_quorum:
         effect.outcome, effect.advice = UNKNOWN, MORE_MANAGERS
-        effect.reason += ", but no manager would take the lost ones out of the load balancers"
+        effect.reason += ", but no manager would take the lost tasks out of the load balancers"
     elif hold := find_drain_block(simulation.after, service, simulation.now, simulation.node_ids):
         effect.reason, effect.advice = hold
         effect.is_left_running = True
@@ -146,7 +153,7 @@ def _propagate_to_clients(snapshot: Snapshot, services: Sequence[types.Service],
 def _known_clients(
     snapshot: Snapshot, dependents: Mapping[str, Sequence[types.Service]], needed: types.Service
 ) -> list[types.Service]:
-    """The services that name this one's address or depend on it, also through a job such as a migration."""
+    """The services that depend on `needed` or have its address in their settings, also through a job such as a migration."""
     direct = [*dependents.get(needed.spec.name, ()), *clients_of(snapshot, needed)]
     return [*direct, *(other for each in direct if is_job(each.spec) for other in dependents.get(each.spec.name, ()))]
 
@@ -165,8 +172,8 @@ class _ClientGuesser:
     def possible_clients(self, needed: types.Service, cause: Effect) -> Iterator[types.Service]:
         """Yields the services that may be clients of `needed`: those in its stack that share a network with it.
 
-        A service that listens only inside the swarm presumably has a client, whose image may contain its address. Each
-        network is yielded once for each outcome, because repeating an outcome changes nothing."""
+        This guess is made only if `needed` listens on a port but is not public, because it then presumably has a client in
+        the swarm. The services of a network are yielded only once for each outcome, because a repetition changes nothing."""
         if needed.spec.routes or needed.spec.ports or not client_ports_of_service(self._snapshot, needed):
             return
         for place in self._stack_networks(needed):

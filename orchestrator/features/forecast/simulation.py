@@ -63,7 +63,9 @@ def _is_up(snapshot: Snapshot, node_id: str) -> bool:
 
 
 def _stop_deadlines_on_other_nodes(snapshot: Snapshot, node_ids: Collection[str]) -> dict[str, float]:
-    """The deadlines of the stopping tasks on other nodes that share a slot with a task of these nodes, by task id."""
+    """The times by which old tasks on other nodes will have stopped, by task id.
+
+    Only old tasks of the same replicas as the tasks on `node_ids` are included."""
     return {
         other.id: stop_deadline(snapshot, other)
         for node_id in node_ids
@@ -108,7 +110,9 @@ class Simulation:
         return node_id in self.node_ids and not _is_up(self.after, node_id)
 
     def run(self, changes: Sequence[Change]) -> None:
-        """Applies the scenario's changes, and simulates the reaction. Without a quorum, only expiring leases have an effect."""
+        """Applies the scenario's changes, and simulates the managers' reaction.
+
+        Without a quorum the managers do nothing, and only the tasks that need a leader's permission to run stop."""
         self._apply_changes(changes)
         if self.has_quorum:
             self._run_until_idle()
@@ -116,7 +120,8 @@ class Simulation:
             self._apply_changes(list(self._fail_tasks_with_leases()))
 
     def shut_down(self, marks: Sequence[Change]) -> None:
-        """Simulates a clean shutdown: applies `marks`, lets the managers replace the tasks, then marks the nodes down.
+        """Simulates a clean shutdown: announces it with `marks`, lets the managers replace the tasks, then marks the nodes
+        down.
 
         Managers on these nodes still vote while the tasks are replaced."""
         self._apply_changes(marks)

@@ -1,6 +1,7 @@
 """Forecasts which data of the volumes and host directories on lost nodes survives.
 
-A volume's *primary node* has the files that are in use, and a *copy* is a replica on another node.
+A volume's *primary node* has the files that are in use, and a *copy* is a replica on another node. An *effect* says
+what would happen to one object.
 """
 
 import math
@@ -56,9 +57,9 @@ def _data_effect(simulation: Simulation, data: NodeData) -> Effect:
     if data.is_directory:
         effect.reason, effect.advice = "only its host has these files", "keep the files in a volume with copies"
     elif data.is_remnant:
-        effect.reason = "only this node still has files of it"
+        effect.reason = "only this node still has files of this volume"
     elif data.is_superseded:
-        effect.reason = "no other node has its replaced contents, and a drain does not move them"
+        effect.reason = "it keeps a volume's earlier files, which no other node has and a drain does not move"
     elif not data.must_leave and not data.services:
         effect.reason = "no other node has it, and a drain does not move it"
     elif data.is_anonymous and not data.services:
@@ -145,7 +146,8 @@ def _awaits_first_copy(simulation: Simulation, volume: types.Volume) -> bool:
 
 
 def _checksum_warning(simulation: Simulation, comparison: types.CopyComparison) -> str:
-    """A clause to append to a sentence about a copy, if its files are known to differ or their check is overdue."""
+    """A warning to append to a sentence about a copy, if its checksums differ from the volume's or their comparison is
+    overdue."""
     return (
         f"; that copy {last_compared(comparison)}"
         if comparison.differing or is_overdue(comparison, simulation.now)
@@ -154,7 +156,7 @@ def _checksum_warning(simulation: Simulation, comparison: types.CopyComparison) 
 
 
 def _advice_to_fail_over_together(simulation: Simulation, volume: types.Volume, ahead: types.Volume) -> str:
-    """The advice that makes `volume` and `ahead` return to the same moment in a failover.
+    """The advice that keeps the data of `volume` and `ahead` consistent with each other after a failover.
 
     `ahead` is a volume that would otherwise keep later writes."""
     before, name = simulation.before, ahead.spec.name

@@ -26,7 +26,8 @@ def advice_for_lost_address(snapshot: Snapshot, node: Node) -> str:
 def advice_for_changed_address(snapshot: Snapshot, node: Node) -> str:
     """Extra advice for an unreachable node, in case its address or the managers' addresses have changed.
 
-    Each sentence begins with a full stop. Empty if a new address would not cut the node off."""
+    The text begins with a full stop, so that it can be appended to other advice. Empty if a new address would not cut the
+    node off."""
     advice, managers = "", [each for each in snapshot.nodes.managers() if each.manager.address]
     silent_since = seconds_of(node.status.since)
     if managers and all(_has_changed_address_since(each, silent_since - SILENCE_AFTER_MOVE) for each in managers):

@@ -29,7 +29,7 @@ def future_date_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         if is_ahead(date := seconds_of(subject.backup.contents_at), now):
             problem = (
                 f"has a backup dated {show_time(date, '')}, which is in the future. "
-                "New backups get even later dates, so fewer of them are kept"
+                "New backups must be dated after it, so the retention rules keep fewer of them"
             )
             advice = _CHECK_CLOCK_ADVICE + "wait for that date, or choose another target"
             if isinstance(subject, Volume):

@@ -57,10 +57,12 @@ def _skipped_object_finding(snapshot: Snapshot, fault: Fault) -> Finding:
     problem, advice = f"is skipped by the managers, because {fault.step} fails on it ({fault.error})", REPORT_BUG_ADVICE
     if type_ == "service":
         problem += ": its tasks keep running, but it may get no new ones"
-        advice = f"an update of the service may avoid the error. {REPORT_BUG_ADVICE}"
+        advice = f"changing the service's settings may avoid the error. {REPORT_BUG_ADVICE}"
         if (service := snapshot.services.by_name(name)) and service.previous_revision_id:
             rollback = swarmctl("service rollback {}", name)
-            advice = f"an update may avoid the error; to undo the last one: `{rollback}`. {REPORT_BUG_ADVICE}"
+            advice = (
+                f"changing its settings may avoid the error; to undo the last change: `{rollback}`. {REPORT_BUG_ADVICE}"
+            )
     elif type_ == "volume":
         problem += ": it might not move or fail over"
     elif fault.kind is None:

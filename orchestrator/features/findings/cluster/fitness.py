@@ -1,4 +1,4 @@
-"""Reports unfit nodes, which send heartbeats although their disk or their tunnels do not work."""
+"""Reports *unfit* nodes, which send heartbeats although their disk or their overlay network tunnels do not work."""
 
 from collections.abc import Iterator
 

@@ -29,7 +29,7 @@ NEAR_LIMIT_SHARE = 0.8  # share of a limit
 
 
 class LimitUsage(NamedTuple):
-    """How much of one limit is in use, and the advice to lower that."""
+    """How much of one limit is in use, and the advice on how to use less."""
 
     name: str  # of the limit; it identifies the finding
     what: str  # the plural of what it counts
@@ -59,7 +59,7 @@ def _usage_of_image_limits(snapshot: Snapshot, now: float) -> Iterator[LimitUsag
     images = catalog.table(snapshot)
     garbage = garbage_beyond_limits(snapshot, now) if delays_cleanup(snapshot.cluster) else Garbage([], [])
     advice = f"remove names with `{swarmctl('image rm NAME')}`; `{swarmctl('image ls --swarm')}` lists them"
-    yield LimitUsage("images", "images of the swarm's own", len(images), MAX_IMAGES, advice, len(garbage.images))
+    yield LimitUsage("images", "images stored in the swarm", len(images), MAX_IMAGES, advice, len(garbage.images))
     surplus = set(garbage.names)
 
     def usage_of_names(image: Image) -> LimitUsage:
@@ -85,7 +85,7 @@ def _usage_of_other_limits(snapshot: Snapshot, now: float) -> Iterator[LimitUsag
     ):
         yield LimitUsage(name, what, used, limit, f"remove those that you no longer need: {command}")
 
-    advice = f"stop following those that you no longer need: {swarmctl('source rm STACK')}"
+    advice = f"stop deploying from the repositories that you no longer need: {swarmctl('source rm STACK')}"
     for team_id, count in sorted(Counter(each.team_id for each in snapshot.table(kinds.SOURCE)).items()):
         name = "sources" if (team := snapshot.teams.get(team_id)) is None else f"sources/{team.spec.name}"
         yield LimitUsage(name, "stacks that follow a repository", count, MAX_SOURCES, advice)

@@ -63,7 +63,7 @@ def voters(consensus: ConsensusStatus) -> list[str]:
 
 
 def lost_managers(consensus: ConsensusStatus) -> set[str]:
-    """The ids of the voters that are unreachable."""
+    """The ids of the managers that have a Raft vote, but are unreachable."""
     return {member.member.node_id for member in consensus.members if not member.learner and not member.reachable}
 
 
@@ -150,7 +150,7 @@ def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: f
 
 
 def _non_voter_findings(snapshot: Snapshot, consensus: ConsensusStatus, now: float) -> Iterator[Finding]:
-    """Reports managers that have no vote yet. The note becomes a warning after JOIN_GRACE_PERIOD."""
+    """Reports managers that have no Raft vote yet: as a note at first, and as a warning after JOIN_GRACE_PERIOD."""
     voting, members = set(voters(consensus)), {member.member.node_id for member in consensus.members}
     for node in sorted(snapshot.nodes, key=node_name):
         if (node.spec.desired_role or node.role) != types.NODE_ROLE_MANAGER or node.id in voting:

@@ -72,7 +72,7 @@ def _host_and_availability_findings(
                 "node",
                 node_name(node),
                 "unstable",
-                f"was lost {observed.losses[node.id]} times in the last hour",
+                f"went down {observed.losses[node.id]} times in the last hour",
                 f"look at its host and network, or drain it: {drain}",
             )
     if node.spec.availability == types.AVAILABILITY_DRAIN:

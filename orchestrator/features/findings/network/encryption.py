@@ -108,7 +108,7 @@ def _wireguard_go_findings(ready: Iterable[types.Node]) -> Iterator[Finding]:
 
 
 def _unencrypted_ingress_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Reports services of encrypted networks whose ingress traffic is not encrypted.
+    """Reports services that are on encrypted networks, but get their requests over an unencrypted ingress network.
 
     It is only a note, because their clients may use TLS."""
     ingress = snapshot.networks.ingress()

@@ -110,7 +110,7 @@ def _swarm_tcp_ports(node: types.Node) -> set[int]:
 def blocked_path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
     """Reports blocked paths between nodes. `closed` has the error of each path.
 
-    A path is reported under whichever of its two nodes fails with more peers."""
+    Of a path's two nodes, the one with more blocked paths gets the finding, because its firewall is the likelier cause."""
     yield from _blocked_port_findings(snapshot, {path: error for path, error in closed.items() if path.use in _ADVICE})
     for use in _MESH_FINDINGS:
         yield from _blocked_mesh_findings(snapshot, use, [path for path in closed if path.use == use])
@@ -123,7 +123,7 @@ def finding_kinds_of_blocked_tunnels(snapshot: Snapshot) -> list[OpenKind]:
 
 
 def _blocked_mesh_findings(snapshot: Snapshot, use: str, paths: Iterable[Path]) -> Iterator[Finding]:
-    """Reports the closed paths of the mesh, and blames for each the node with more failures.
+    """Reports the blocked paths of the mesh, each under whichever of its two nodes has more of them.
 
     A handshake needs both directions, so these paths have no direction."""
     pairs = {frozenset((path.sender, path.target)) for path in paths}

@@ -74,7 +74,7 @@ def _ambiguous_host_name_findings(snapshot: Snapshot, cluster: Cluster) -> Itera
         if chosen != bearers or len(chosen) > 1:
             problem = (
                 f"The proxy constraint {text} selects {_describe_nodes(chosen)}, "
-                f"and that name belongs to {_describe_nodes(bearers)}"
+                f"and that host name belongs to {_describe_nodes(bearers)}"
             )
             by_id = swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint node.id==ID", text)
             advice = f"any host can take a name, so choose the proxy by its id: {by_id}"
@@ -90,7 +90,7 @@ def dns_record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Find
     names = managed_dns_names(snapshot)
     for name in names:
         if (stale := observed.stale_records.get(name)) is not None:
-            problem = f"the DNS records of {name} do not follow the proxies: {stale.problem}"
+            problem = f"the DNS records of {name} could not be updated to the proxies' addresses: {stale.problem}"
             yield finding("swarm", "", "proxy-dns", problem, stale.advice)
     if not names:
         return
@@ -117,7 +117,7 @@ def unserved_route_findings(snapshot: Snapshot, advice: str, causes: Causes) -> 
 
 
 def command_to_choose_proxies(snapshot: Snapshot) -> str:
-    """The command that replaces the proxies' constraints. An additional constraint could only select fewer nodes."""
+    """The command that replaces the constraints that select the proxy nodes. Adding one would only select fewer nodes."""
     constraints = (snapshot.cluster or Cluster()).spec.proxy.constraints
     return swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint CONSTRAINT", constraints)
 

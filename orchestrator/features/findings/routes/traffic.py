@@ -35,7 +35,7 @@ def has_failed_requests(traffic: Traffic) -> bool:
 
 
 def choose_traffic_windows(minute: Traffic, short: Traffic) -> Traffic:
-    """Returns each service's traffic in the short window, or in the last minute if the window has too few requests."""
+    """Returns each service's traffic of the last SHORT_WINDOW seconds, or of the last minute if these had too few requests."""
     busy = {
         id_: each
         for id_, each in short.services.items()
@@ -65,7 +65,7 @@ def failing_services(
 
 
 def _count_requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: float) -> RequestCounts:
-    """Sums up the requests of the revisions that these serving tasks run."""
+    """Sums up a service's requests, counting only the versions (revisions) of the service that `tasks` run."""
     counted, revisions = counted or ServiceTraffic(), {task.revision_id for task in tasks}
     answers = {id_: counted.revisions[id_] for id_ in revisions if id_ in counted.revisions}
     responses, closed = total(answers.values()), counted.closed if tasks else 0

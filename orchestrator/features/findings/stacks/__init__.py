@@ -1,1 +1,1 @@
-"""Findings about the delivery of stacks: releases, followed repositories and trial restores. Begin with `releases`."""
+"""Findings about the delivery of stacks: releases, deployments from Git and trial restores. Begin with `releases`."""

@@ -23,7 +23,9 @@ def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     for stack in sorted(snapshot.table(kinds.STACK), key=lambda each: each.spec.name):
         name, since = stack.spec.name, seconds_of(stack.meta.updated_at)
         if stack.removing and now > since + SLOW_REMOVAL:
-            problem = "is not removed yet: a node with its tasks, volumes or images is down, or others use its objects"
+            problem = (
+                "is not removed yet: a node with its tasks, volumes or images is down, or its objects are still in use"
+            )
             advice = "bring that node back or remove it, or remove what uses the stack's networks and volumes"
             yield finding("stack", name, "not-removed", problem, advice, severity=NOTE, since=since)
         tried = [
@@ -44,8 +46,8 @@ def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 def _command_to_repeat_rehearsal(stack: Stack) -> str:
     """The command that repeats a scheduled rehearsal manually.
 
-    The command includes the schedule's egress rules, or a restore could fail. It also includes the schedule's check, or
-    a broken backup could pass."""
+    The command repeats the schedule's egress rules, because the restore could fail without them. It also repeats the
+    schedule's check command, because a broken backup could pass without it."""
     spec = stack.scheduled.spec
     check = f"{spec.check_service}={shlex.join(spec.check_command)}" if spec.check_service else None
     return swarmctl(

@@ -1,4 +1,4 @@
-"""Reports protections that a stack's files ask for, but that its services run without. Such a setting is called a *gap*."""
+"""Reports security settings in a stack's Compose files that the swarm does not apply. Such a setting is called a *gap*."""
 
 from collections.abc import Iterator
 

@@ -1,5 +1,7 @@
 """Adds the stack's latest release, and the command that undoes it, to the advice for a problem that began soon after. Pure.
 
+A *release* is one numbered deployment of a stack.
+
 Only the time links the problem to the release, so the advice leaves the decision to the user. No release is named if a lost
 host explains the problem, or if the stack had no release before. The command has `--to`, because a notification may be read
 late: a plain `stack rollback` would then go back further.
@@ -69,7 +71,7 @@ def _recent_release_before(snapshot: Snapshot, stack: str, at: float) -> Release
 def _has_changed_stack(release: Release) -> bool:
     """Whether the release changed the stack.
 
-    An adopted release only records changes that other commands had made, and a repeated deployment may change nothing."""
+    It has not if it only records changes that other commands had made, or if it deployed the same settings again."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return False
     return not has_served(release) or bool(release.changes) or any(entry.decides for entry in release.services)
@@ -117,12 +119,14 @@ def _release_advice(snapshot: Snapshot, release: Release, found: Finding) -> str
 
 
 def _may_rollback_fix_problem(release: Release, found: Finding) -> bool:
-    """Whether a rollback may fix the problem. A `stop-first` service that is down during its update needs none."""
+    """Whether a rollback may fix the problem.
+
+    False for a service that is down while the release is still running, because that is normal in a `stop-first` update."""
     return found.kind in _UNDONE_BY_ROLLBACK and (has_outcome(release) or found.kind != "down")
 
 
 def _is_release_still_current(snapshot: Snapshot, release: Release, since_target: Sequence[Release]) -> bool:
-    """Whether the stack still runs the release, so that a rollback undoes no later change and no earlier rollback."""
+    """Whether the stack still runs exactly this release. Otherwise a rollback would also undo other changes or rollbacks."""
     if release.state in _PARTLY_WRITTEN or any(each.source == stacks.RELEASE_SOURCE_ROLLBACK for each in since_target):
         return False
     if any(each.number > release.number and _has_changed_stack(each) for each in since_target):

@@ -1,4 +1,7 @@
-"""Reports releases that wait for a job or keep crashing, and advises a rollback if one would work."""
+"""Reports releases that wait for a job or keep crashing, and advises a rollback if one would work.
+
+A *release* is one numbered deployment of a stack.
+"""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -43,7 +46,7 @@ def release_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def _was_started_before_release(job: Service, release: stacks.Release) -> bool:
-    """Whether the job's run began before the release, so that the release has not started it."""
+    """Whether the job was already running when the release began, as opposed to being started by the release."""
     return all(entry.id != job.id for entry in release.services)
 
 

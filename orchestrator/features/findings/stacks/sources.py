@@ -1,6 +1,7 @@
 """Reports stacks that follow a Git branch or image tags, but do not run the newest commit or images.
 
-A *source* is the repository and the images that one stack follows.
+A stack *follows* a branch or a tag if the managers poll it for changes to deploy. A *source* is the repository and the images
+that one stack follows.
 """
 
 from collections.abc import Iterator
@@ -90,9 +91,9 @@ def _followed_image_findings(snapshot: Snapshot, source: Source) -> Iterator[Fin
 
 
 def _is_image_state_current(snapshot: Snapshot, source: Source, image: FollowedImage) -> bool:
-    """Whether the state of a followed image is still true.
+    """Whether the result of the last poll of an image tag still holds.
 
-    The last poll may be old, because none runs during a release. Users may have changed services, or asked for a retry."""
+    That poll may be old, because none runs during a deployment. Users may have changed services, or asked for a retry."""
     if image.state == FollowedImage.UNREACHABLE:
         return image.name in services_by_followed_tag(snapshot, source.spec)
     is_retried = (
@@ -108,9 +109,10 @@ def _outdated_services(snapshot: Snapshot, source: Source, image: FollowedImage)
 
 
 def _advice_to_update_images(snapshot: Snapshot, source: Source, images: list[FollowedImage]) -> str:
-    """The advice or the commands that bring services to the new images.
+    """The advice on how to update the services to the new images.
 
-    A deployment from a repository keeps the digests of followed images. So neither a push nor a sync would help."""
+    For a stack that is deployed from Git, this is `service update`. Neither a push nor `source sync` would help, because
+    such a deployment keeps the current digests of followed images."""
     if not source.spec.url:
         return "deploy its files again: " + swarmctl("stack deploy {}", source.spec.name)
     updates = ((image.name, service) for image in images for service in _outdated_services(snapshot, source, image))

@@ -1,4 +1,7 @@
-"""Reports anonymous volumes with data: they make updates stop the old task first, or a new task runs without them."""
+"""Reports anonymous volumes with data: they make updates stop the old task first, or a new task runs without them.
+
+A *slot* is one replica of a service, such as `web.1`. Each new task of a slot takes over the anonymous volumes of the last one.
+"""
 
 from collections.abc import Iterator
 
@@ -65,7 +68,7 @@ def _not_inherited_volume_findings(snapshot: Snapshot, service: Service) -> Iter
             "service",
             service.spec.name,
             "files-set-aside",
-            "writes to a VOLUME that its image fills with files, so each new task starts with only the image's files; "
+            "writes to a VOLUME at which its image has files of its own, so each new task starts with only the image's files; "
             f"the last writes are in {shown}",
             "to keep such writes, mount a named volume; if you no longer need these: "
             + swarmctl("volume rm {}", [name for name, _ in found[:MAX_NAMED]]),
@@ -78,7 +81,7 @@ def _abandoned_volume_findings(
 ) -> Iterator[Finding]:
     """Reports the service's anonymous volumes on `node` that have files, but that no task of their slot will use.
 
-    Other findings cover the files that a move of a volume left on its old node."""
+    Files that the move of a volume left on its old node are omitted, because they have their own finding."""
     with_files = {each.name for each in node.description.used_volumes if not each.empty}
     with_files -= dispensable.union(each.volume.name for each in node.set_aside)
     for name, owner in sorted(anonymous_volumes(node).items()):
@@ -92,7 +95,8 @@ def _abandoned_volume_findings(
 def lost_anonymous_volume_findings(snapshot: Snapshot, volume: Volume) -> list[Finding] | None:
     """The findings for an anonymous volume whose node is down or removed, and whose slot has continued without it.
 
-    No task waits for such a volume, so the advice for a lost volume would not help. None for all other volumes."""
+    They replace the usual finding for a lost volume, whose advice would not help, because no task waits for this one.
+    None for all other volumes."""
     name, node = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     owner = owner_of_anonymous(name)
     service = snapshot.services.get(owner.service_id) if owner and not is_superseded_volume(name) else None

@@ -1,4 +1,4 @@
-"""Reports scheduled backups that failed, are missing, show different instants, or stayed on another node.
+"""Reports scheduled backups that failed, are overdue, were not taken together, or stayed on a volume's former node.
 
 Also reports restores of stacks that are running or have failed.
 """

@@ -58,7 +58,7 @@ def has_only_differing_files(snapshot: Snapshot, used: UsedVolume) -> bool:
 
 
 def _checksum_results(snapshot: Snapshot, volume: Volume) -> Iterator[_ChecksumResult]:
-    """Yields the comparison result of each copy, including a copy that has since been promoted."""
+    """Yields the comparison result of each copy, including a former copy whose node has since become the primary node."""
     name, holders = volume.spec.name, {copy.node.id for copy in copies_of(snapshot, volume)}
     ignored = untrusted_node_ids(snapshot, name)
     nodes = {

@@ -26,7 +26,7 @@ _UNLESS_MEMBER = "; it may be a member of a cluster, which an older volume can b
 def advice_to_restore_data(snapshot: Snapshot, service: Service) -> str:
     """A clause to append to the advice for a paused update: how to restore the earlier data and roll back.
 
-    Empty unless the earlier version needs its earlier data."""
+    Empty if a plain rollback is enough, because the earlier version can use the current data."""
     name, served = service.spec.name, service.served_revisions
     if (release := snapshot.releases.newest_with_service(service)) and (
         commands := commands_to_return_to_snapshots(snapshot, release)
@@ -54,7 +54,7 @@ def advice_to_restore_data(snapshot: Snapshot, service: Service) -> str:
 
 
 def commands_to_return_to_snapshots(snapshot: Snapshot, release: Release) -> str:
-    """The commands that restore a stack's volume snapshots and roll back a release that cannot be undone without them.
+    """The commands that undo a release (a stack's deployment) with its data: they restore its volume snapshots and roll back.
 
     Empty if the release has no volume snapshots, or if no earlier release has run successfully."""
     stack, at = release.stack, release.snapshots.at.seconds
@@ -79,7 +79,7 @@ def commands_to_return_to_snapshots(snapshot: Snapshot, release: Release) -> str
 def _is_volume_snapshot_on_same_node(snapshot: Snapshot, kept: str, volume: str) -> bool:
     """Whether one node has both `volume` and its volume snapshot `kept`.
 
-    Otherwise any node could report a volume of that name, and the advice would restore its files."""
+    Without this check, any node could report a volume named `kept`, and the advice would restore that node's files."""
     holders = {node.id for node in nodes_reporting_volume(snapshot, volume)}
     return any(node.id in holders for node in snapshot.nodes.with_volume(kept))
 
@@ -89,7 +89,9 @@ def _command_to_restore_volume_snapshot(kept: str, volume: str) -> str:
 
 
 def _restore_commands_after_rollback(snapshot: Snapshot, service: Service) -> list[str]:
-    """The commands that restore the volume snapshots from before the last task of another revision."""
+    """For a service that was rolled back, the commands that restore the volume snapshots from before the undone version.
+
+    Empty if that version has not changed the data, or if the data is restored already."""
     undone = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id != service.revision_id]
     last = max(undone, key=lambda task: task.meta.created_index, default=None)
     if last is None or last.status.data in (DATA_OUTCOME_UNCHANGED, DATA_OUTCOME_RESTORED):
@@ -106,7 +108,7 @@ def _restore_commands_since_revision(snapshot: Snapshot, service: Service, after
 
 
 def _restore_commands_for_tasks(snapshot: Snapshot, service: Service, tasks: list[Task]) -> list[str]:
-    """For each volume, the command that restores the last remaining volume snapshot of these tasks."""
+    """For each volume, the command that restores the newest volume snapshot that was taken for these tasks and still exists."""
     commands = {}
     for task in sorted(tasks, key=lambda task: task.meta.created_index):
         revision, node = snapshot.revisions.get(task.revision_id), snapshot.nodes.get(task.node_id) or Node()

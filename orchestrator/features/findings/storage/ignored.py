@@ -1,4 +1,4 @@
-"""Reports nodes whose files of a volume the managers ignore, because they did not place the volume there."""
+"""Reports files that a node has under a volume's name, but that the managers ignore because they did not put them there."""
 
 from collections.abc import Iterator
 
@@ -20,7 +20,7 @@ from orchestrator.features.findings.storage.remedies import MAY_REPLICATE
 
 
 def ignored_contents_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Reports nodes whose files of a volume the swarm ignores.
+    """Yields a note for each volume of which a node has files that the managers did not put there.
 
     Only volumes that a service uses are reported. Others may just share a name with a standalone container's volume."""
     for name in sorted({name for node in snapshot.nodes for name in reported_volumes(node)}):
@@ -45,8 +45,9 @@ def ignored_contents_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def _may_have_unique_files(snapshot: Snapshot, node: Node, name: str) -> bool:
-    """Whether the node may have files that the volume lacks. An unused copy has none, unless the volume is lost or in
-    conflict."""
+    """Whether the node may have files that the volume in use lacks.
+
+    A mere replica of the volume has none, unless the volume's own node is lost, or it is unclear which files are newest."""
     volume = volume_named(snapshot, name)
     is_in_order = bool(volume.home.node_id) and not volume.home.conflict and not is_primary_lost(snapshot, volume)
     return not all(
@@ -58,7 +59,7 @@ def _may_have_unique_files(snapshot: Snapshot, node: Node, name: str) -> bool:
 def _commands_to_use_files_of_node(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     """The commands that replace the volume's files with those on `node`.
 
-    If no ready node has usable files, the command promotes those on `node`, so the tasks move there."""
+    If no ready node has usable files, the command is `volume promote`: the tasks then move to `node`, and use its files."""
     name, there = volume.spec.name, node_reference(snapshot, node)
     holders = [each for each in nodes_reporting_volume(snapshot, name) if volume.home.node_id in ("", each.id)]
     ready = [node_reference(snapshot, each) for each in holders if each.status.state == NODE_STATE_READY]

@@ -50,7 +50,7 @@ def lost_majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def _has_lost_majority(members: Sequence[QuorumMember]) -> bool:
-    """Whether the quorum has lost its majority. False if it starts for the first time, or is stopped as a whole."""
+    """Whether the quorum had a majority, and has lost it. False during its first start, and if a user has stopped all of it."""
     if len(members) == 1 or has_majority(members) or all(each.service.stopped for each in members):
         return False
     return sum(any(map(has_run, each.tasks)) or _waits_for_data(each) for each in members) >= majority_of(len(members))

@@ -1,4 +1,4 @@
-"""Reports failing volume plugins: all that the swarm manages, and those installed on hosts that a service uses."""
+"""Reports failing volume plugins. A plugin that was installed on a host by hand is reported only if a service uses it."""
 
 from collections.abc import Iterator
 

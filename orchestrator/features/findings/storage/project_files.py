@@ -1,4 +1,7 @@
-"""Reports data that tasks wrote to their root filesystem, because the swarm omitted a Compose project's bind mount."""
+"""Reports data that tasks wrote into their containers, where it is lost at the next restart.
+
+This happens at paths where the Compose file has a bind mount of the project's directory, which the swarm leaves out.
+"""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Reports backup repositories that are damaged, or that a periodic test read cannot read."""
+"""Reports backup repositories that the periodic verification has found damaged, or could not read."""
 
 from collections.abc import Iterator
 
@@ -22,7 +22,7 @@ from orchestrator.features.findings.storage.backups import LATE
 
 
 def unreadable_backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    """Reports backups that a periodic test read found damaged, or could not read. `now` is the wall-clock time."""
+    """Reports backups that the periodic verification found damaged, or could not read. `now` is the wall-clock time."""
     if is_on_standby(snapshot.cluster):
         return  # it makes no backups
     for subject in objects_with_backups(snapshot):

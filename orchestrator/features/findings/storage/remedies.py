@@ -1,10 +1,10 @@
 """Gives a command for each way to continue with a lost or conflicting volume, and says what it loses.
 
 A volume is *lost* if the node with its files is down or no longer has them. It is *in conflict* if another node or a backup
-has writes that it lacks. A *candidate* is a set of files from which it could continue: a node's own files, a copy or a
-backup.
+has writes that it lacks. A *candidate* is a set of files from which it could continue: files that tasks wrote on a node, a
+*copy* (a replica that the swarm keeps on another node), or a backup.
 
-This module also has the command that gives a volume copies, which prevent the loss.
+This module also has the command that sets a volume's number of copies, which prevent such a loss.
 """
 
 from collections.abc import Iterable, Sequence
@@ -59,7 +59,7 @@ _SINGLE_NODE_CONSTRAINTS = ("node.hostname==", "node.id==")
 
 
 def command_to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: str | None = None) -> str:
-    """The command that gives a volume copies. If the volume is not declared yet, the command is `volume create`."""
+    """The command that sets the volume's number of copies: `volume update`, or `volume create` if the managers store none."""
     if not volume.id:
         return swarmctl("volume create --copies {} --failover {} {}", count, failover, volume.spec.name)
     command = swarmctl("volume update --copies {} --failover {} {}", count, failover, volume.spec.name)
@@ -150,8 +150,8 @@ def _has_only_backups(volume: Volume, found: Sequence[VolumeContents]) -> bool:
 def _data_loss_warning(snapshot: Snapshot, volume: Volume, found: Sequence[VolumeContents], others: str) -> str:
     """The warning that says which writes the recovery commands lose.
 
-    Empty if the volume is not lost, and no other data seems to be at risk. `others` is the warning about other
-    services, if there is one."""
+    Empty if the volume is only in conflict, and no other service's data seems to be at risk. `others` is the warning about
+    services that depend on this data, if there is one."""
     risks = (MAY_REPLICATE if may_belong_to_cluster_member(snapshot, volume) else "") + others
     if not risks and not _has_lost_primary_node(snapshot, volume):
         return ""
@@ -216,7 +216,9 @@ def _describe_recovery(volume: Volume, chosen: VolumeContents) -> str:
 
 
 def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether tasks still use a volume that conflicts with its latest backup, and with nothing else."""
+    """Whether tasks still use the volume although its latest backup has writes that it lacks.
+
+    False if it is lost, or has a conflict that stops its tasks."""
     if is_primary_lost(snapshot, volume):
         return False
     conflict = conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id])
@@ -245,7 +247,7 @@ def _command_to_continue_from(
 
 
 def _stack_with_backup_sets(snapshot: Snapshot, volume: Volume) -> str:
-    """The stack of a lost volume, if its volumes are backed up together at one instant. Otherwise empty."""
+    """The name of a lost volume's stack, if that stack's volumes are backed up together at one instant. Otherwise empty."""
     stack = volume.spec.labels.get(STACK_LABEL, "")
     in_sets = [
         each for each in snapshot.table(kinds.VOLUME) if each.backup.sets and each.spec.name.startswith(f"{stack}_")

@@ -23,8 +23,8 @@ from orchestrator.features.findings.finding import finding
 def split_replica_findings(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
     """Reports a service whose replicas see different files, because each node has its own volume.
 
-    Databases and services that ask for separate volumes are not reported. Nor is a service of unknown role whose
-    replicas have written nothing."""
+    Databases and services that ask for separate volumes are not reported. If it is not known whether the service is a
+    database, it is reported only once its replicas have written something."""
     spec = service.spec
     if not spec.mode.HasField("replicated") or not (names := _volumes_meant_to_be_shared(snapshot, service)):
         return

@@ -1,4 +1,7 @@
-"""Reports disks with too little free space for the backup of a volume, or for its first copy. Unknown sizes are ignored."""
+"""Reports disks with too little free space to back up a volume, or to take its first *copy*: a replica on another node.
+
+Nothing is reported while a size is unknown.
+"""
 
 from collections.abc import Iterable, Iterator
 

@@ -2,7 +2,7 @@
 
 The *primary node* has the files that are in use, and a *copy* is a replica on another node. *Contents* are one set of a
 volume's files: those in use, a copy, a backup, or what a move left behind. A volume is *in conflict* if other contents have
-writes that it lacks. Notes name the *superseded* contents, which a failover or restore has replaced and which nodes keep.
+writes that it lacks. *Superseded* contents are those that a failover or restore has replaced; their node keeps them.
 """
 
 import math
@@ -192,7 +192,9 @@ def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
 
 
 def _describe_imminent_failover(copy: CompleteCopy, seconds_left: float) -> str:
-    """The short text for a failover. Empty if the user may want to act: it is far off or overdue, or the copy differs."""
+    """A short text that announces a failover within SHORT_WAIT seconds, for which the user need not do anything.
+
+    Empty if the user may want to act: the failover is far off or overdue, or the copy's files are known to differ."""
     if abs(seconds_left) > SHORT_WAIT or copy.held.comparison.differing:
         return ""
     when = f"in {math.ceil(seconds_left)} s" if seconds_left > 0 else "now"
@@ -248,7 +250,9 @@ def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
 
 
 def _causes_of_late_copies(snapshot: Snapshot, volume: types.Volume, recent: Sequence[CompleteCopy]) -> Causes:
-    """The problems of the nodes that should have copies. Empty if a healthy node lacks a recent copy too."""
+    """The findings that explain late copies: the nodes that should have them are down or full.
+
+    Empty if a healthy node lacks a recent copy too, because these findings then do not explain everything."""
     healthy = {copy.node.id for copy in recent if can_receive_volume(copy.node)}
     others = (snapshot.nodes.get(copy.node_id) for copy in volume.copies if copy.node_id not in healthy)
     return causes_of_all(map(causes_if_down_or_full, others))
@@ -301,7 +305,7 @@ def _unusable_copies_finding(snapshot: Snapshot, volume: types.Volume) -> Findin
 
 
 def _lost_writes_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
-    """The note for a volume that now uses a copy or starts empty, and so lacks some writes.
+    """The note for a volume that has continued from a copy or has started empty, and so lacks some writes.
 
     Another note says which node still has these writes."""
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
@@ -389,7 +393,7 @@ def files_on_other_nodes_findings(snapshot: Snapshot, name: str, node_id: str) -
 
 
 def _superseded_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Reports the volumes NAME.before-TIME, which keep replaced contents and which no prune removes.
+    """Reports the volumes NAME.before-TIME, which keep superseded contents, and which `volume prune` does not remove.
 
     Volumes that `volume rm` cannot remove now are omitted."""
     kept: dict[str, list[tuple[types.UsedVolume, types.Node]]] = {}
@@ -414,7 +418,9 @@ def _is_removable_superseded_volume(snapshot: Snapshot, node: types.Node, used: 
 def _superseded_contents_finding(
     snapshot: Snapshot, name: str, found: Sequence[tuple[types.UsedVolume, types.Node]], one_way: Sequence[Release]
 ) -> Finding:
-    """The note for the superseded contents of one volume. `one_way` has all one-way releases, oldest first."""
+    """The note for the superseded contents of one volume.
+
+    `one_way` has the stacks' releases that a plain rollback cannot undo, because they convert data. The oldest comes first."""
     shown = [f"{used.name} on {node_name(node)}{_format_size(used, ' ({})')}" for used, node in found]
     total = sum(used.size_bytes for used, _ in found)
     in_all = f"; {memory(total)} in all" if total and len(found) > 1 else ""
@@ -431,7 +437,7 @@ def _superseded_contents_finding(
 
 
 def _is_scheduled_for_removal(node: types.Node, name: str) -> bool:
-    """Whether this is an anonymous volume that no task inherited, and that the swarm will remove by itself."""
+    """Whether this is an anonymous volume that no new task has taken over, and that the swarm will remove by itself."""
     return any(each.volume.name == name for each in node.set_aside)
 
 

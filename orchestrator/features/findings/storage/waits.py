@@ -1,4 +1,6 @@
-"""Builds the advice for a task that waits for its data, from the cause in its status (`Remedy`) and the current snapshot.
+"""Builds the advice for a task that *waits for its data*: it cannot start, because its files are out of reach.
+
+The task's status has the cause (`Remedy`). A *slot* is one replica of a service, such as `web.1`.
 
 The commands are the same for all kinds of volumes. If the node with the data is up, the data can move, or the task can run
 there. Otherwise the task continues from a copy or a backup (see `remedies`). Only `volume promote --empty` starts it
@@ -127,7 +129,7 @@ def advice_for_data_wait(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy:
 
 
 def _awaited_volume(snapshot: Snapshot, task: Task, data: SlotData) -> Volume:
-    """The declaration of the volume that the slot waits for, or a blank one."""
+    """The managers' record of the volume that the slot waits for. A blank one if there is none, or `data` is no volume."""
     is_volume = data.kind == SlotData.KIND_VOLUME
     return (snapshot.volumes.in_slot(data.name, task.service_name, task.slot) if is_volume else None) or Volume()
 
@@ -200,9 +202,9 @@ def _commands_to_remove_node(snapshot: Snapshot, node: Node) -> str:
 
 
 def _slot_volumes_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> list[str]:
-    """The names of the slot's volumes that are on the same node as `data`, and have no primary node.
+    """The names of the slot's plain volumes on the same node as `data`: those that were never copied, backed up or moved.
 
-    If `data` is a volume, the result includes it."""
+    If `data` is a volume, the result always includes it."""
     plain = [each.name for each in volume_locations_of_slot(snapshot, task, spec) if each.node_id == data.node_id]
     names = [name for name in plain if not volume_named(snapshot, name).home.node_id]
     if data.kind == SlotData.KIND_VOLUME and data.name not in names:
@@ -229,7 +231,7 @@ def _commands_to_start_empty(references: Sequence[str]) -> str:
 def _options_that_keep_data(
     snapshot: Snapshot, task: Task, service: Service, node: Node, *, may_move: bool
 ) -> Iterator[str]:
-    """The ways to continue with the data of a node that is up."""
+    """Yields the advice that lets the task run with its data, which is on a node that is up."""
     if may_move:
         move = swarmctl("service move {} NODE", _service_move_argument(snapshot, task))
         yield f"move it to another node with its data: {move}"

@@ -64,7 +64,8 @@ def last_reading(
 ) -> ExpressionResult:
     """Prometheus's last result for one expression of the service.
 
-    Until Prometheus has answered this manager, an alert keeps firing if a notification about it was sent."""
+    If this manager has no result yet, an alert is taken to be firing if a notification has reported it. So a new leader
+    does not report it as resolved."""
     if (reading := readings.get((service.id, kind))) is not None:
         return reading
     cluster, team = snapshot.cluster, snapshot.teams.owner_of(service.spec.name)

@@ -1,7 +1,9 @@
 """Finds the causes of a service's problem that lie outside the service: a node, a volume, or a service that it needs.
 
-A task that has failed has no outside cause, because only its log could say why it failed. So a crash loop is always a
-problem of its own.
+A *slot* is one replica of a service, such as `web.1`.
+
+A task that has failed is given no outside cause, because only its log could say why it failed.
+So a crash loop is always a problem of its own.
 """
 
 from collections import defaultdict
@@ -44,7 +46,7 @@ _SYMPTOMS: Sequence[Kind] = ("server-errors", "not-ready")
 
 
 def causes_of_missing_tasks(snapshot: Snapshot, service: types.Service, now: float) -> Causes:
-    """Why slots of the service have no healthy task. Empty if one of them has no outside cause.
+    """The findings that explain why slots of the service have no healthy task. Empty unless they explain all these slots.
 
     `now` is the wall-clock time."""
     if (awaited := awaited_dependency(snapshot, service, now)) is not None:
@@ -90,7 +92,7 @@ def _causes_of_unplaced_task(
 ) -> Iterator[FindingKey]:
     """Yields the findings of the nodes that would take the task if they were up and had disk space.
 
-    A node is no cause if the task was already waiting when that node went down, unless the slot ran there."""
+    A node that went down after the task began to wait is left out, unless the slot's previous task ran there."""
     revision = snapshot.revisions.get(task.revision_id)
     demand = all_node_requirements(snapshot, service.id, (revision or service).spec.task)
     for node in snapshot.nodes:
@@ -130,7 +132,7 @@ def add_causes_from_dependencies(
 
 
 def _service_and_its_clients(snapshot: Snapshot, service: types.Service) -> set[str]:
-    """The names of the service, and of those that depend on it or name its address, also through other services."""
+    """The names of the service, and of those that depend on it or have its address in their settings, also indirectly."""
     dependents = defaultdict[str, list[types.Service]](list)
     for each in snapshot.services:
         for dependency in each.spec.depends_on:

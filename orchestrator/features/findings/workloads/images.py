@@ -1,4 +1,4 @@
-"""Reports images that the swarm stores itself, if services or builds need them and fewer than two nodes have them."""
+"""Reports images that the swarm stores without a registry, if they are needed and fewer than two nodes have them."""
 
 from collections.abc import Iterator
 
@@ -21,7 +21,8 @@ _REBUILD_ADVICE = "build or push the image again, and update its services"
 
 
 def image_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    """Reports the problems of the swarm's images that are needed. `now` is the wall-clock time."""
+    """Reports each image that a service, a rollback or a build needs, but that too few nodes have. `now` is the wall-clock
+    time."""
     needed = (each for each in catalog.table(snapshot) if each.used or catalog.images_built_on(snapshot, each))
     for image in sorted(needed, key=lambda each: each.id):
         for variant in image.variants:

@@ -32,7 +32,7 @@ def start_timeout(service: types.Service) -> float:
 def why_service_is_down(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: ServiceTaskCounts, now: float
 ) -> str:
-    """Why no task runs although the controllers want one. Empty if the service is not down. `now` is the wall-clock time."""
+    """Why no task of the service runs, although one should. Empty if the service is not down. `now` is the wall-clock time."""
     if counts.running or not counts.left or not counts.expected or is_job(service.spec):
         return ""
     last = _newest_task_that_ran(tasks)

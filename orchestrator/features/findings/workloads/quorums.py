@@ -1,4 +1,7 @@
-"""Reports clusters with the label `swarm.quorum`, such as etcd, that would lose their majority with a single host."""
+"""Reports clusters with the label `swarm.quorum`, such as etcd, that would lose their majority if one host failed.
+
+A *quorum* is such a cluster, and its *members* are the replicas of the services that share the label's value.
+"""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -87,7 +87,7 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
 
 
 def _task_findings(snapshot: Snapshot, counts: TaskCounter, service: types.Service, now: float) -> Iterator[Finding]:
-    """Reports the main reason why tasks do not run, a blocked update or drain, and recent events."""
+    """Reports the main reason why the service's tasks do not run. Also reports a blocked update or drain, and recent events."""
     found = counts.of(service)
     # A slot that a drain leaves running gets one finding: it waits for its data, or it is held.
     held = {each.task.slot for each in tasks_without_successor(snapshot, service, now)}
@@ -270,9 +270,9 @@ def _slow_start_findings(
 
 
 def _lacks_tasks(found: ServiceTaskCounts) -> bool:
-    """Whether fewer tasks run than the controllers try to run.
+    """Whether fewer tasks run than the managers are trying to run.
 
-    The module `outages` reports the missing tasks that the controllers will not start."""
+    Tasks that the managers have given up starting are ignored here, because the module `outages` reports them."""
     return found.running < min(found.left, found.expected)
 
 
@@ -318,7 +318,7 @@ def _routes_in_maintenance(spec: types.ServiceSpec) -> list[str]:
 
 
 def _closed_route_findings(spec: types.ServiceSpec) -> Iterator[Finding]:
-    """Reports paths that answer 503, so that the removal of their protected route does not expose them."""
+    """Reports URL paths whose protected route was removed. They answer 503, because a wider public route would expose them."""
     if closed := list(filter(is_closed, spec.routes)):
         problem = (
             f"answers 503 at {some_of([route_name(each) for each in closed])}, because its protected route was removed"

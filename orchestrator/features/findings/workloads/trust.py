@@ -1,4 +1,7 @@
-"""Reports services and plugins whose images violate a trust rule."""
+"""Reports services and plugins whose images violate a trust rule.
+
+A *trust rule* says who must have signed the images of a registry or an image repository.
+"""
 
 from collections.abc import Iterator
 from itertools import islice
