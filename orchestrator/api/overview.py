@@ -111,7 +111,7 @@ class OverviewService(OverviewServicer):
         now = self.clock.wall()
         read = partial(status_of, observed=observed, now=now, caller=current_peer(), reference=request.reference)
         status = await run_scan(snapshot, read)
-        self.observer.dates.stamp(status.findings, now)
+        self.observer.dates.fill_in(status.findings, now)
         return status
 
     async def GetForecast(

@@ -128,7 +128,7 @@ def _check_runs(snapshot: Snapshot, service: Service, node: Node) -> None:
     refusals, demand = Refusals(), all_node_requirements(snapshot, service.id, service.spec.task)
     if reason := demand.why_node_is_unsuitable(node, refusals):
         raise FailedPrecondition(f'node "{node_name(node)}" {explain_unsuitable_node(reason, refusals, demand)}')
-    if names := tally_node(snapshot, node).conflicts(service.spec.name, demand.avoid):
+    if names := tally_node(snapshot, node).conflicting_services(service.spec.name, demand.avoid):
         raise FailedPrecondition(
             f'node "{node_name(node)}" runs service "{names[0]}", which must stay apart from "{service.spec.name}"; '
             "move that first"

@@ -66,7 +66,7 @@ def move(
         raise FailedPrecondition(
             f'node "{node_name(node)}" {explain_unsuitable_node(reason, refusals, demand)}{advice}'
         )
-    if names := tally_node(snapshot, node).conflicts(service.spec.name, demand.avoid):
+    if names := tally_node(snapshot, node).conflicting_services(service.spec.name, demand.avoid):
         raise FailedPrecondition(
             f'node "{node_name(node)}" runs service "{names[0]}", which must stay apart from this one; move that first'
         )

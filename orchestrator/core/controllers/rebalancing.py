@@ -274,13 +274,13 @@ class _MovableService:
         return None if best is None else Move(task, best.node.id)
 
     def _should_avoid_node(self, target: NodeTally) -> bool:
-        return bool(target.conflicts(self.service.spec.name, self.demand.avoid, preferred=True))
+        return bool(target.conflicting_services(self.service.spec.name, self.demand.avoid, preferred=True))
 
     def count_move(self, move: Move) -> None:
         """Updates the counts of both nodes as if the move had happened."""
         self.tasks[move.task.node_id].remove(move.task)
         _subtract_task(self.tallies, move.task)
-        self.tallies[move.node_id].take(move.task, self.demand.resources, self.demand.avoid)
+        self.tallies[move.node_id].add_task(move.task, self.demand.resources, self.demand.avoid)
 
     def _tasks_per_branch(self) -> Counter[BranchKey]:
         """The number of the service's tasks in each branch of the placement preferences."""

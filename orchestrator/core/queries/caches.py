@@ -2,8 +2,7 @@
 
 A *cache* is a volume whose files may be lost, so its tasks may start with an empty one on any node. A *cache path* has
 a directory named `cache` or `.cache` in it. Only the managers know this rule, so nodes keep the files of a cache.
-`roles.is_cache_volume` has the whole rule: it adds that the volume of a
-database is never a cache.
+`roles.is_cache_volume` has the whole rule: it adds that the volume of a database is never a cache.
 """
 
 import re

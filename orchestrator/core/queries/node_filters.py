@@ -151,7 +151,7 @@ class NodeRequirements:
 
         The node may lack resources or host ports, have the most replicas allowed, or run a service that must stay apart.
         A node that fails this check also fails it for all later tasks of the group that is being placed."""
-        if (self.avoid or tally.avoided) and (names := tally.conflicts(task.service_name, self.avoid)):
+        if (self.avoid or tally.avoided) and (names := tally.conflicting_services(task.service_name, self.avoid)):
             refusals.avoided.update(names)
             return Reason.AVOIDED
         return self._lack_of_room_reason(tally, task, refusals)
@@ -163,7 +163,7 @@ class NodeRequirements:
         if self.resources.memory_bytes > max(0, tally.memory_bytes):
             refusals.most_memory = max(refusals.most_memory, tally.memory_bytes)
             return Reason.MEMORY
-        if (self.resources.generic or self.resources.shared) and tally.choose(self.resources) is None:
+        if (self.resources.generic or self.resources.shared) and tally.choose_generic_resources(self.resources) is None:
             return Reason.GENERIC
         if task.host_ports and any(key in tally.host_ports for key in port_keys(task.host_ports)):
             return Reason.HOST_PORT

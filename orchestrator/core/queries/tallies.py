@@ -32,7 +32,7 @@ class NodeTally:
     services: set[str] = field(default_factory=set)  # by name
     avoided: dict[str, set[tuple[str, bool]]] = field(default_factory=dict)  # name → who avoids it, and `preferred`
 
-    def conflicts(self, service: str, avoid: Iterable[Avoidance], *, preferred: bool = False) -> list[str]:
+    def conflicting_services(self, service: str, avoid: Iterable[Avoidance], *, preferred: bool = False) -> list[str]:
         """The services on this node that `service` avoids, or that avoid it.
 
         Only the strict rules are checked, or only the preferences if `preferred` is set."""
@@ -61,7 +61,9 @@ class NodeTally:
         ids = [id_ for id_ in offer.ids if id_ not in taken]
         return len(ids) if offer.ids else offer.count - sum(each.count for each in held), ids
 
-    def choose(self, wanted: Resources, given_up: Iterable[GenericResource] = ()) -> list[GenericResource] | None:
+    def choose_generic_resources(
+        self, wanted: Resources, given_up: Iterable[GenericResource] = ()
+    ) -> list[GenericResource] | None:
         """Chooses which of the node's generic resources, such as GPUs, a task gets. None if too few are free.
 
         Nothing is reserved. `given_up`, which a stopping task is about to release, may be chosen too."""
@@ -87,7 +89,7 @@ class NodeTally:
         users = Counter(id_ for each in self.held if each.kind == kind for id_ in each.ids)
         return sorted(ids, key=users.__getitem__)
 
-    def take(self, task: Task, wanted: Resources, avoid: Iterable[Avoidance]) -> None:
+    def add_task(self, task: Task, wanted: Resources, avoid: Iterable[Avoidance]) -> None:
         """Counts a task that was just placed on this node, and subtracts its reservations `wanted` from the free resources."""
         self.add_service(task.service_name, avoid)
         self.held += task.resources
@@ -98,13 +100,17 @@ class NodeTally:
         self.by_revision[task.revision_id] = self.by_revision.get(task.revision_id, 0) + 1
         self.host_ports |= dict.fromkeys(port_keys(task.host_ports), task.id)
 
-    def hold(self, claim: SlotResourceClaim) -> list[GenericResource] | None:
+    def reserve_claim(self, claim: SlotResourceClaim) -> list[GenericResource] | None:
         """Reserves the resources and ports that a slot keeps for its next task, and returns the generic resources.
 
         Returns None, and reserves nothing, if other tasks have taken them meanwhile."""
         wanted, memory = claim.resources, max(0, self.memory_bytes + self.node.description.memory_reserve_bytes)
         fits = wanted.nano_cpus <= self.nano_cpus and wanted.memory_bytes <= memory
-        if not fits or not self.host_ports.keys().isdisjoint(claim.ports) or (devices := self.choose(wanted)) is None:
+        if (
+            not fits
+            or not self.host_ports.keys().isdisjoint(claim.ports)
+            or (devices := self.choose_generic_resources(wanted)) is None
+        ):
             return None
         self.held += devices
         self.nano_cpus -= wanted.nano_cpus
@@ -112,8 +118,8 @@ class NodeTally:
         self.host_ports |= dict.fromkeys(claim.ports, claim.task.id)
         return devices
 
-    def release(self, claim: SlotResourceClaim, devices: Iterable[GenericResource]) -> None:
-        """Frees the resources and ports that `hold` has reserved for a slot's next task."""
+    def release_claim(self, claim: SlotResourceClaim, devices: Iterable[GenericResource]) -> None:
+        """Frees the resources and ports that `reserve_claim` has reserved for a slot's next task."""
         for each in devices:
             self.held.remove(each)
         self.nano_cpus += claim.resources.nano_cpus
@@ -152,5 +158,5 @@ def tally_node(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
         made.host_ports |= dict.fromkeys(port_keys(task.host_ports), task.id)
     for claim in sorted(resource_claims_on_node(snapshot, node.id), key=claim_sort_key):
         if claim.task.revision_id != without:
-            made.hold(claim)
+            made.reserve_claim(claim)
     return made

@@ -84,9 +84,9 @@ class Assigner:
         It may not if it avoids a service there, or if its predecessor still holds the generic resources that it needs."""
         partner = self.snapshot.tasks.get(task.partner_id)
         is_listed = partner is not None and task.revision_id in partner.sidecars
-        if not is_listed or found.conflicts(task.service_name, self.demand.avoid):
+        if not is_listed or found.conflicting_services(task.service_name, self.demand.avoid):
             return False
-        return found.choose(self.demand.resources) is not None
+        return found.choose_generic_resources(self.demand.resources) is not None
 
     def assign_as_successor(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Change | None:
         """Assigns a task to its predecessor's node, with the resources that the predecessor holds or has released.
@@ -131,9 +131,9 @@ class Assigner:
         free_memory = max(0, found.memory_bytes + held.memory_bytes)
         if wanted.nano_cpus > found.nano_cpus + held.nano_cpus or wanted.memory_bytes > free_memory:
             return False
-        if found.choose(wanted, self._pod_resources(other)) is None:
+        if found.choose_generic_resources(wanted, self._pod_resources(other)) is None:
             return False
-        if found.conflicts(task.service_name, self.demand.avoid):
+        if found.conflicting_services(task.service_name, self.demand.avoid):
             return False
         limit = self.demand.max_replicas_per_node
         counted = found.by_service.get(task.service_id, 0) - (1 if is_live(other) else 0)
@@ -168,9 +168,14 @@ class Assigner:
         assigned = copy_of(task)
         if self.demand.resources.generic or self.demand.resources.shared:
             own = self.snapshot.revisions[task.revision_id].spec.task.reservations
-            assigned.resources.extend(found.choose(own, leaving.resources if leaving is not None else ()) or ())
+            assigned.resources.extend(
+                found.choose_generic_resources(own, leaving.resources if leaving is not None else ()) or ()
+            )
             # The sidecars take theirs in the next step. Until then no other task of this step may get them.
-            found.held += found.choose(Resources(generic=self.demand.resources.generic[len(own.generic) :])) or ()
+            found.held += (
+                found.choose_generic_resources(Resources(generic=self.demand.resources.generic[len(own.generic) :]))
+                or ()
+            )
         assigned.node_id = found.node.id
         if is_isolated_node(self.snapshot, found.node.id):
             assigned.team_limits.egress.CopyFrom(closed_egress())
@@ -186,6 +191,6 @@ class Assigner:
         status.ClearField("cause")
         status.ClearField("remedy")
         status.at.CopyFrom(self.at)
-        found.take(assigned, self.demand.resources, self.demand.avoid)
+        found.add_task(assigned, self.demand.resources, self.demand.avoid)
         self.cache.note_node_changed(assigned.node_id, assigned.service_id)
         return Update(assigned)

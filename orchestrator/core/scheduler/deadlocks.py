@@ -80,7 +80,7 @@ def _blocking_tasks_by_node(snapshot: Snapshot, update: _BlockedUpdate, *, of: _
     The list has these old tasks."""
     for old in update.old:
         node = snapshot.nodes[old.node_id]
-        is_avoided = old.service_name in tally_node(snapshot, node).conflicts(
+        is_avoided = old.service_name in tally_node(snapshot, node).conflicting_services(
             of.new.service_name, of.spec.placement.avoid
         )
         if is_avoided and would_fit_without_revision(snapshot, of.new, of.spec, node, old.revision_id):

@@ -120,14 +120,14 @@ class NodeCache:
     def hold_reservation(self, claim: SlotResourceClaim) -> HeldReservation | None:
         """Subtracts a reservation from its node's free resources. Returns None if the node is gone or lacks them."""
         found = self.tallies.get(claim.task.node_id)
-        if found is None or (devices := found.hold(claim)) is None:
+        if found is None or (devices := found.reserve_claim(claim)) is None:
             return None
         self.note_node_changed(found.node.id)
         return HeldReservation(claim, devices)
 
     def release_reservation(self, hold: HeldReservation) -> None:
         node_id = hold.claim.task.node_id
-        self.tallies[node_id].release(hold.claim, hold.devices)
+        self.tallies[node_id].release_claim(hold.claim, hold.devices)
         self.note_node_changed(node_id)
 
     @contextmanager

@@ -146,7 +146,7 @@ class SpreadTree:
         rank = leaf.ranks[node_id] = (
             bool(failures and companions.direct.ids),
             0 if failures else companions.sharing_penalty(tally),
-            len(tally.conflicts(revision.spec.name, self._avoid, preferred=True))
+            len(tally.conflicting_services(revision.spec.name, self._avoid, preferred=True))
             if self._avoid or tally.avoided
             else 0,
             0 if failures else companions.failover_penalty(tally),

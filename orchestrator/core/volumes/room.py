@@ -174,5 +174,5 @@ def _copy_tally(found: NodeTally) -> NodeTally:
 def _reserve_resources(found: NodeTally, need: SlotRequirements) -> None:
     task, wanted = copy(need.task), need.demand.resources
     task.ClearField("resources")
-    task.resources.extend(found.choose(wanted) or ())
-    found.take(task, wanted, need.demand.avoid)
+    task.resources.extend(found.choose_generic_resources(wanted) or ())
+    found.add_task(task, wanted, need.demand.avoid)

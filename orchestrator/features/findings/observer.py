@@ -207,5 +207,5 @@ class Observer:
         """Computes the current findings with their dates, the most urgent first."""
         now = self._clock.wall()
         found = await run_scan(self._store.snapshot(), partial(all_findings, observed=self.observed(), now=now))
-        self.dates.stamp(found, now)
+        self.dates.fill_in(found, now)
         return found

@@ -74,7 +74,7 @@ def _ambiguous_host_name_findings(snapshot: Snapshot, cluster: Cluster) -> Itera
         if chosen != bearers or len(chosen) > 1:
             problem = (
                 f"The proxy constraint {text} selects {_describe_nodes(chosen)}, "
-                f"and that host name belongs to {_describe_nodes(bearers)}"
+                f"and that name belongs to {_describe_nodes(bearers)}"
             )
             by_id = swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint node.id==ID", text)
             advice = f"any host can take a name, so choose the proxy by its id: {by_id}"

@@ -143,7 +143,7 @@ async def test_a_refusal_is_reported_until_the_secret_is_corrected(server: Power
     await leader.use(server, "hunter2")
     await leader.sees(FIRST)
     [problem] = leader.findings()
-    assert problem.startswith(f"the DNS records of {SHOP} do not follow") and "401" in problem
+    assert problem.startswith(f"the DNS records of {SHOP} could not be updated") and "401" in problem
     await leader.use(server, TOKEN)
     await leader.sees(FIRST)
     assert (server.addresses(), leader.findings()) == ({FIRST, FOREIGN}, [])

@@ -17,7 +17,7 @@ from tests.support.waiting import until
 
 def since(dates: FindingDates, kind: Kind, now: float, own: float = 0.0) -> int:
     found = finding("service", "web", kind, "", "", since=own)
-    dates.stamp([found], now)
+    dates.fill_in([found], now)
     return found.since.seconds
 
 
