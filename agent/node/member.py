@@ -463,7 +463,7 @@ class JoinedNode:
         await self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
         self.plugins.use(settings.plugins)
-        self._discarder.use(settings.node)
+        self._discarder.update_from_node(settings.node)
         self.role.settings(settings)
         self._fitness.take_verdict(is_unfit=is_out_of_service(settings.node))
         self.firewall.use(settings.firewall)

@@ -220,7 +220,7 @@ class StandaloneContainers:
                 f"{wanted.name[:80]!r} is not a volume name: write two or more letters, digits, '_', '.' or '-', "
                 "and begin with a letter or digit"
             )
-        if (plugin := plugin_of(wanted)) and not self._backends.volumes.plugins.drivers.knows(plugin):
+        if (plugin := plugin_of(wanted)) and not self._backends.volumes.plugins.drivers.has_plugin(plugin):
             raise NotFound(
                 f"the volume driver {wanted.driver[:80]!r} was not found; `docker info` lists those of this node"
             )

@@ -1,8 +1,8 @@
 """Remembers which mounts may use an existing volume although they ask for other driver options than it has.
 
-Releases up to feature level 10 could ignore this difference, so a service may have run with it for months. That service
-must be able to start again. The node accepts options only after a task has run with them. So a mount that the node has
-refused never gets the volume.
+Older releases (up to feature level 10) could ignore this difference, so a service may have run with it for months. That
+service must be able to start again. The node accepts options only after a task has run with them. So a mount that the
+node has refused never gets the volume.
 """
 
 import hashlib
@@ -37,7 +37,12 @@ class AcceptedOptions:
         try:
             durable.write_atomically(self._file(wanted.name), "\n".join(sorted(digests)).encode())
         except OSError as error:
-            log.warning("the accepted options of the volume %s cannot be stored: %s", wanted.name, error)
+            log.warning(
+                "after swarmd restarts, it may refuse mounts of the volume %s that have other driver options, "
+                "because it cannot record that they are allowed: %s",
+                wanted.name,
+                error,
+            )
             self._unstored[wanted.name] = digests
 
     def has(self, wanted: VolumeSpec, existing: VolumeSpec) -> bool:

@@ -1,8 +1,8 @@
 """Finds out whether a task has only added files to a volume, and changed none. After a rollback, the earlier version of
 its program then finds its own files as it left them.
 
-Changes to logs, lock files and the like are ignored. A new journal file is treated as a change of existing data. A
-store such as SQLite keeps its changes there for a while, and leaves its other files as they are.
+Only *data files* count: changes to logs, lock files and the like are ignored. A new journal file is treated as a change
+of existing data. A store such as SQLite keeps its changes there for a while, and leaves its other files as they are.
 """
 
 import os
@@ -39,8 +39,8 @@ async def list_data_files(path: Path, target: str) -> DataFiles:
 
 
 def data_files_from_records(records: Iterable[bytes], target: str) -> DataFiles:
-    """Builds an inventory from the records of a file list (see `listing`). `target` is the mount's path in the
-    container."""
+    """Picks the data files and journal files from the records of a file list (see `listing`). `target` is the mount's
+    path in the container."""
     files, journals = set[int](), set[int]()
     for record in records:
         version, time, name = os.fsdecode(record).split(" ", 2)

@@ -11,9 +11,10 @@ STATE/volumes/.copies/NAME has these directories, each with the files in `conten
 Beside them, `versions` is the list of files that came with the last pass, and `spares` has older versions of large files.
 `comparison` records how far the primary node has compared the copy with the volume.
 
-A *pass* is one run of rsync, and the passes of a *round* together make one new copy. The volumes of a *copy set* are
-copied at one instant, so their new copies wait in `incoming` until all have arrived. STATE/volumes/.copies-completing
-names their round while they are exchanged, so that a node that loses power can exchange the rest.
+The *primary node* of a volume is the one that uses it, and sends the copies. A *pass* is one run of rsync, and the
+passes of a *round* together make one new copy. The volumes of a *copy set* are copied at one instant, so their new
+copies wait in `incoming` until all have arrived. STATE/volumes/.copies-completing holds the id of their round while
+they become the complete copies, so that a node that loses power can finish that for the rest.
 """
 
 import asyncio
@@ -159,7 +160,9 @@ class CopyStore:
             async with asyncio.timeout(LOCK_TIMEOUT):
                 await lock.acquire()
         except TimeoutError as error:
-            raise Unavailable(f"an earlier copy of the volume {volume} is still in progress") from error
+            raise Unavailable(
+                f"this node's copy of the volume {volume} is busy with another operation; try again"
+            ) from error
         finally:
             interrupting.cancel()
         self._passes[volume] = asyncio.current_task() if is_pass else None
@@ -220,34 +223,41 @@ class CopyStore:
                 self._trusted.add(volume)
             await unfinished.keep_partial_files(incoming)
         except (OSError, SwarmError) as error:
-            log.warning("the unfinished copy of the volume %s starts again: %s", volume, error)
+            log.warning(
+                "the interrupted copy of the volume %s cannot be resumed, so it starts from the beginning: %s",
+                volume,
+                error,
+            )
             self._trusted.discard(volume)
             return False
         return True
 
     def spare_files(self, volume: str) -> SpareFiles:
-        """The older versions of the volume's large files, which are reused as the targets of patches. The caller is
-        inside `locked`."""
+        """The older versions of the volume's large files. Changed blocks are written into them, which saves copying a
+        whole file. The caller is inside `locked`."""
         from agent.volumes.blocks.spares import SpareFiles
 
         return self._spares.setdefault(volume, SpareFiles(self._directory / volume / _SPARES))
 
     async def drop_spares(self, volume: str) -> None:
-        """Removes the volume's spare files, so that later rounds build only on the complete copy.
+        """Removes the volume's `spare_files`, so that later rounds start only from the complete copy.
 
         The caller is inside `locked`. Raises Unavailable."""
         if volume in self._waiting:
-            raise Unavailable(f"a new copy of the volume {volume} still waits for the volumes that are copied with it")
+            raise Unavailable(
+                f"a new copy of the volume {volume} is waiting for the other volumes of its stack to arrive; "
+                "try again later"
+            )
         await remove_tree(self._directory / volume / _SPARES)
 
     async def writable_bytes(self, volume: str) -> float:
-        """Returns how many bytes rsync may write before it reaches the space that is reserved on the disk.
+        """Returns how many bytes rsync may write before it reaches the disk space that swarmd keeps free.
 
         If the disk is low on space, it first removes earlier copies. Raises ResourceExhausted if no space is left. The
         caller is inside `locked`."""
         place = self._directory / volume
-        await self._prune_if_low_on_space(volume)
-        if room := _free_bytes(place, 1):
+        await self._prune_earlier_copies_if_low_on_space(volume)
+        if room := _bytes_above_reserve(place, 1):
             return room
         raise ResourceExhausted(f"the disk of {place} is full")
 
@@ -393,9 +403,13 @@ class CopyStore:
         try:
             await self._keep_as_earlier_copy(new, replaced, size)
         except OSError as error:
-            log.warning("no earlier copy of the volume %s was kept: %s", new.volume, error)
+            log.warning(
+                "the copy of the volume %s is up to date, but the previous one could not be kept for restores: %s",
+                new.volume,
+                error,
+            )
         await _remove_copy(replaced)
-        await self._prune_if_low_on_space(new.volume)
+        await self._prune_earlier_copies_if_low_on_space(new.volume)
 
     async def _keep_as_earlier_copy(self, new: VolumeMetadata, replaced: Path, new_size: int) -> None:
         """Retains the `replaced` copy as an earlier copy, and removes the earlier copies that have expired. Raises
@@ -420,14 +434,14 @@ class CopyStore:
                 found[EarlierCopy(number, seconds_of(about.contents_at), size, replaced_at)] = place
         return found
 
-    async def _prune_if_low_on_space(self, held: str) -> None:
+    async def _prune_earlier_copies_if_low_on_space(self, held: str) -> None:
         """Removes earlier copies while the disk is low on space.
 
         It begins with the volume `held`, whose lock the caller has. It skips other volumes whose copies are locked."""
-        if _free_bytes(self._directory / held, LOW_SPACE_RESERVES):
+        if _bytes_above_reserve(self._directory / held, LOW_SPACE_RESERVES):
             return
         await TRASH.until_empty()
-        if _free_bytes(self._directory / held, LOW_SPACE_RESERVES):
+        if _bytes_above_reserve(self._directory / held, LOW_SPACE_RESERVES):
             return
         for volume in dict.fromkeys([held, *self.names()]):
             lock = asyncio.Lock() if volume == held else self._locks.setdefault(volume, asyncio.Lock())
@@ -436,7 +450,7 @@ class CopyStore:
             async with lock:
                 await remove_tree(self._directory / volume / _SPARES)  # they also hold the files of earlier copies
                 for _, place in sorted(self._earlier_directories(volume).items()):
-                    if not _free_bytes(place, LOW_SPACE_RESERVES):
+                    if not _bytes_above_reserve(place, LOW_SPACE_RESERVES):
                         log.warning(
                             "an earlier copy of the volume %s is removed, because the disk is nearly full", volume
                         )
@@ -458,7 +472,7 @@ class CopyStore:
         await remove_tree(self._directory / volume)
 
 
-def _free_bytes(place: Path, reserves: int) -> float:
+def _bytes_above_reserve(place: Path, reserves: int) -> float:
     """How many bytes the disk of `place` can take before less than `reserves` times its reserved space is free.
 
     The reserved space is what swarmd leaves free for containers. Returns 0 if the disk is short of bytes or inodes."""

@@ -1,9 +1,9 @@
 """Removes the anonymous volumes that are no longer needed.
 
 The managers list two kinds on the node's object. A *discarded* volume is removed as soon as no container uses it. A
-volume that is *set aside* has data that no task continues with, and is retained for `SET_ASIDE_FOR` seconds in case of a
-rollback. If its disk is low on space, the oldest are removed earlier. Volumes for whose node a slot's next task would
-have waited are removed last.
+volume that is *set aside* has data that no task uses any more, but is retained for `SET_ASIDE_FOR` seconds in case of a
+rollback. If its disk is low on space, the oldest are removed earlier. Those of a removed service go last if their data
+mattered enough to tie the service's task to this node (`SetAsideVolume.binds`).
 """
 
 import asyncio
@@ -37,7 +37,7 @@ class AnonymousVolumeCleaner:
         self._set_aside: list[SetAsideVolume] = []
         self._changed = Pulse()
 
-    def use(self, node: Node) -> None:
+    def update_from_node(self, node: Node) -> None:
         """Reads from the node's object which anonymous volumes to remove or to retain, and wakes the loop if that has
         changed."""
         wanted = set(node.discarded), list(node.set_aside)
@@ -48,7 +48,7 @@ class AnonymousVolumeCleaner:
             self.changed()
 
     def changed(self) -> None:
-        """Wakes the discarder, because a volume has changed: its last task may have stopped."""
+        """Wakes the loop in `run`, because a volume has changed: its last task may have stopped."""
         self._changed.beat()
 
     async def run(self) -> None:

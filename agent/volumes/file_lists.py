@@ -119,7 +119,9 @@ def decompress_chunk(chunk: bytes) -> bytes:
     try:
         return zlib.decompressobj().decompress(chunk, _CHUNK_BYTES)
     except zlib.error as error:
-        raise InvalidArgument(f"the list of a volume's files is damaged: {error}") from error
+        raise InvalidArgument(
+            f"the list of a volume's files was damaged in transfer, so the copy was not updated: {error}"
+        ) from error
 
 
 async def apply_new_list(new: Path, last: Path, trees: Sequence[Path]) -> None:

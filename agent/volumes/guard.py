@@ -1,5 +1,8 @@
 """Kills containers whose lease has expired, even if `swarmd` is dead (`swarm.specs.scheduling.leases` has the rules).
 
+A *lease* is the managers' permission, for a limited time, to run a task or use a volume. When it has expired, another
+node may take over.
+
 `python -m agent.volumes.guard RUN` is a small process that survives `swarmd`. It reads RUN/leases, where `swarmd` writes until
 when each container may run. From then on it kills every process of the container, repeatedly, until `swarmd` removes
 the entry. It exits when the file has no entries. The times are seconds of CLOCK_BOOTTIME, which also counts while the
@@ -54,6 +57,7 @@ class GuardedLease(NamedTuple):
 
 
 def now() -> float:
+    """Seconds of CLOCK_BOOTTIME, the clock on which leases expire."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
@@ -116,7 +120,7 @@ async def kill_expired_containers(run: Path, is_asked_to_stop: Callable[[], bool
 def main() -> None:
     """Runs the lease guard, unless one runs already.
 
-    Arguments: RUN --ready-fd DESCRIPTOR, which gets a line when the guard watches."""
+    Its arguments are `RUN --ready-fd DESCRIPTOR`. It writes a line to that descriptor when it has started."""
     run, ready = Path(sys.argv[1]), int(sys.argv[3])
     with (run / LOCK).open("a") as lock:
         try:

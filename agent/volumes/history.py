@@ -1,11 +1,13 @@
 """Records the version of each volume of this node, in the file `.NAME.about` beside the volume.
 
 A *version* says which writes the files have (`swarm.rules.volume_versions`), so that a volume can be compared with its
-copies and backups. It consists of *branches*, each with a position that rises with writes. Its *term* names the decision,
-such as a move or a promotion, that put the files into use.
+copies and backups. It consists of *branches*, each a random id with a counter (its position) that rises with writes. A
+new branch begins whenever the files could diverge from others of the same volume, as after a restart or a restore. Its
+*term* names the decision, such as a move or a promotion, that put the files into use.
 
-A new version is on the disk before the writes that it stands for. A volume that the managers never gave a primary node is
-never copied, so its version does not advance. All methods read or write files; those that write raise OSError.
+A new version is on the disk before the writes that it stands for. A volume's *primary node* is the one that uses it,
+and sends its copies. A volume that the managers never gave a primary node is never copied, so its version does not
+advance. All methods read or write files; those that write raise OSError.
 """
 
 import secrets

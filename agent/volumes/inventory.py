@@ -69,18 +69,18 @@ class VolumeInventory(VolumeUses):
         return 0.0
 
     def is_directory(self, name: str) -> bool:
-        """Whether the volume is a plain directory.
-
-        It is not if a file server, a plugin or a path of the host has its files."""
+        """Whether the volume's files are in its own directory on this node, and not on a file server, in a plugin or at
+        a host path."""
         return is_directory(self._spec(name))
 
     def was_used_by_task(self, name: str) -> bool:
-        return is_named_volume(name) and exists(self._used_file(name))
+        return is_named_volume(name) and exists(self._last_use_marker(name))
 
     def data_volumes(self) -> list[types.UsedVolume]:
         """Describes the named volumes that store data on this node, the most recently used first. Reads files.
 
-        Caches are left out, and so are volumes whose files are on a file server, in a plugin or at a host path."""
+        Volumes that are marked as caches are left out, and so are volumes whose files are on a file server, in a plugin
+        or at a host path."""
         found = []
         names = list(filter(_REPORTED.fullmatch, self._names()))
         users = self.all_users() if names else {}
@@ -178,7 +178,7 @@ class VolumeInventory(VolumeUses):
     def _spec_file(self, name: str) -> Path:
         return self._directory / f".{name}.spec"
 
-    def _used_file(self, name: str) -> Path:
+    def _last_use_marker(self, name: str) -> Path:
         return self._directory / f".{name}.used"
 
     def _standalone_marker(self, name: str) -> Path:
@@ -201,13 +201,13 @@ class VolumeInventory(VolumeUses):
         if _REPORTED.fullmatch(name):
             with suppress(OSError):  # a full disk must not keep a container from stopping
                 self._standalone_marker(name).unlink(missing_ok=True)
-                self._used_file(name).touch()
+                self._last_use_marker(name).touch()
                 if at is not None:
-                    os.utime(self._used_file(name), (at, at))
+                    os.utime(self._last_use_marker(name), (at, at))
 
     def _used_at(self, name: str) -> float:
         """When the volume was last used. Earlier releases recorded less, or nothing. Raises FileNotFoundError."""
-        noted = (path for path in (self._used_file(name), self._spec_file(name)) if exists(path))
+        noted = (path for path in (self._last_use_marker(name), self._spec_file(name)) if exists(path))
         return next(noted, self.path(name)).stat().st_mtime
 
 

@@ -1,5 +1,5 @@
-"""Holds this node's leases: the managers' permissions, for a limited time, to use a volume that can fail over, or to run
-a task that must never run twice. `swarm.specs.scheduling.leases` has the rules.
+"""Holds this node's leases: the managers' permissions, for a limited time, to use a volume that can fail over, or to
+run a task that must never run on two nodes at once. `swarm.specs.scheduling.leases` has the rules.
 
 Each heartbeat requests them. A separate process (`guard`) gets a list of the containers that need a lease, and kills
 them when it expires. If the guard cannot start, this process does its work. No container may start without its leases.
@@ -47,7 +47,7 @@ def renewed_expiry(expiry: float, *, asked_at: float) -> float:
 class Leases:
     """Holds this node's leases. A lease is the managers' permission, for a limited time, to use a volume or run a task.
 
-    * `volumes` returns the volumes whose primary node is this one.
+    * `volumes` returns the volumes that the managers have assigned to this node for use, not as copies.
     * `tasks` returns for each task id whether the task still needs its lease.
     * `users` returns for each volume name the containers that use the volume.
     * `parent_of` returns the parent cgroup of a container.
@@ -131,15 +131,15 @@ class Leases:
         return any(self._until.get(id_, 0.0) > self._now() for id_ in self._needed_lease_ids() - granted)
 
     def has_lease(self, volume_id: str) -> bool:
-        """Whether this node has got a lease for the volume, even one that has expired since. The volume's containers are
-        killed when it expires."""
+        """Whether this node has got a lease for the volume, even one that has expired since. If so, the managers can
+        rely on this node to kill the volume's containers when the lease expires."""
         return volume_id in self._until
 
     async def admit(self, name: str) -> None:
         """Waits until this node has the volume's lease, if the volume needs one. Raises NoLease after a timeout, or if
         the volume is leaving this node.
 
-        Call this after a container was recorded as a user of the volume, and before it starts."""
+        Call this before a container starts, but after its use of the volume was recorded, so that the guard gets its id."""
         volume = next((each for each in self._volumes() if each.spec.name == name), None)
         if volume is None or not needs_lease(volume):
             return
@@ -149,7 +149,7 @@ class Leases:
 
     async def wait_for_task(self, task_id: str) -> None:
         """Waits without a timeout until the task has its lease."""
-        await self._granted.wait_until(lambda: self._lasts_long_enough(task_id))
+        await self._granted.wait_until(lambda: self._lasts_long_enough_to_start(task_id))
 
     async def admit_task(self, task_id: str) -> None:
         """Waits until the task has its lease. Raises NoLease after a timeout.
@@ -158,11 +158,11 @@ class Leases:
         await self._wait_for_lease(task_id, "run the task, which could be running elsewhere")
 
     async def _wait_for_lease(self, id_: str, purpose: str) -> None:
-        if not await self._granted.wait_until(lambda: self._lasts_long_enough(id_), self._admit_timeout):
+        if not await self._granted.wait_until(lambda: self._lasts_long_enough_to_start(id_), self._admit_timeout):
             raise NoLease(f"the managers have not confirmed that this node may {purpose}; check its connection to them")
         await self._update_guard()
 
-    def _lasts_long_enough(self, id_: str) -> bool:
+    def _lasts_long_enough_to_start(self, id_: str) -> bool:
         return self._until.get(id_, 0.0) >= self._now() + MIN_REMAINING
 
     async def run(self) -> None:
@@ -228,6 +228,8 @@ def guard_entries(
     parent_of: Callable[[str], str],
 ) -> dict[str, guard.GuardedLease]:
     """Computes the new list for the guard process: when each container must be killed. `before` is the current list.
+
+    `needs` has the ids of each container's leases, `users` the containers of each volume, and `until` the expiry of each lease.
 
     A container stays listed until it is gone, even if its volume has left this node or this process does not know its
     task. A container that no longer needs a lease is dropped. A lease from an earlier agent process keeps its expiry

@@ -1,4 +1,4 @@
-"""Lists the versions of a volume's files, and finds those that have changed since.
+"""Lists a volume's files with their inodes and ctimes, and later finds the files that have changed since that list.
 
 A list has one record `VERSION TIME PATH` for each name, ended by a zero byte. Parents come first, and the root has an empty
 path. VERSION is the inode and its ctime, which no process can set. TIME is the mtime of a regular file, or else the letter of
@@ -24,7 +24,8 @@ PATH_GONE_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 class SettledFiles(NamedTuple):
-    """Says which files are settled: any further change gives them a new ctime. By default, no file is settled."""
+    """Says which files are *settled*: no write to them is still running, so any further change gives them a new ctime.
+    By default, no file is settled."""
 
     before: float = 0.0  # those with a lower ctime
     but: frozenset[int] = frozenset()  # except these inodes, in which a write may still be running
@@ -182,10 +183,13 @@ def _find_changed_paths(root: str, known: _EntriesByDirectory) -> Iterator[bytes
 
 
 def main(command: str, root: str, descriptor: str, *arguments: str) -> None:
-    """* `list ROOT DESCRIPTOR BEFORE [INODE...]` writes a list to the descriptor. The last arguments are those of
+    """Runs one of two commands, as a child process of the agent.
+
+    * `list ROOT DESCRIPTOR BEFORE [INODE...]` writes a list to the descriptor. The last arguments are those of
       `SettledFiles`.
-    * `compare ROOT DESCRIPTOR INDEX SHARES` reads a share of a list. For each line of its input, it prints a line with a number
-      and then so many bytes: the paths that have changed or are gone. The root is `.` there."""
+    * `compare ROOT DESCRIPTOR INDEX SHARES` loads part INDEX of a list that is divided into SHARES parts. It answers
+      each line on stdin with the paths that have changed or are gone: first a line with their length in bytes, then the
+      paths, each ended by a zero byte. The root's path is `.`."""
     if command == "list":
         with open(f"/proc/self/fd/{descriptor}", "wb") as listing:  # noqa: PTH123
             listing.writelines(

@@ -48,7 +48,7 @@ def check_same_options(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: 
 
 
 async def mount_volume(spec: VolumeSpec, target: Path, image: Path | None) -> None:
-    """Mounts the volume unless it is mounted, and fills an empty one from `image`. Raises FailedPrecondition."""
+    """Mounts the volume unless it is mounted, and fills an empty one from the directory `image`. Raises FailedPrecondition."""
     options = dict(spec.options)
     if is_mounted(target):
         return
@@ -65,7 +65,7 @@ async def mount_volume(spec: VolumeSpec, target: Path, image: Path | None) -> No
 async def mount(options: Mapping[str, str], target: Path, timeout: float = MOUNT_TIMEOUT) -> None:
     """Mounts `device` with the file system `type` and the mount options `o` at `target`.
 
-    Raises FailedPrecondition with the reason, which contains no options."""
+    Raises FailedPrecondition with the reason. That never quotes the options, because they may contain a password."""
     chosen = await resolve_server_address(options)
     table = linux.memfd_create("fstab")
     try:

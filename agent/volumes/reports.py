@@ -1,7 +1,7 @@
-"""Reports the list of this node's volumes in the session, so that `volume ls` need not ask thousands of nodes.
+"""Sends the list of this node's volumes to its manager in advance, so that `volume ls` need not ask thousands of nodes.
 
-A change withdraws the report at once, and the manager asks the node until there is a new one. So a command sees what the
-command before it did. Only changes by other programs take until the next scan.
+A change withdraws the report at once, and the manager asks the node until there is a new one. So a command sees what
+the command before it did. Only changes that other programs make on the disk stay unseen until the next scan.
 """
 
 import asyncio
@@ -52,14 +52,14 @@ class VolumeReporter:
         try:
             while True:
                 changed = self._changed.upcoming
-                report = await self._list()
+                report = await self._build_report()
                 self.report(VolumeReport() if changed.is_set() else report)
                 await self._changed.wait_until(changed.is_set, timers.about(SCAN_INTERVAL))
                 await asyncio.sleep(PAUSE)
         finally:
             self.report(VolumeReport())
 
-    async def _list(self) -> VolumeReport:
+    async def _build_report(self) -> VolumeReport:
         try:
             listed = (await list_volumes(self.volumes, sizes=False)).SerializeToString(deterministic=True)
         except OSError:  # a directory was removed meanwhile; if the error lasts, the manager gets it when it asks

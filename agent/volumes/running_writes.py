@@ -96,6 +96,7 @@ def _open_flags(link: Path) -> int:
 def _wait_for_inode_lock(file: Path) -> None:
     """Waits for the writes that hold the file's lock.
 
-    Changes nothing: Linux takes the inode's lock before it finds that no attribute can have this name."""
+    It tries to remove an extended attribute with an invalid name. That changes nothing, but Linux takes the inode's
+    lock before it refuses."""
     with suppress(OSError):
         os.removexattr(file, "none")

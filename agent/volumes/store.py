@@ -1,8 +1,11 @@
 """Stores the volumes of this node.
 
-If a container uses a volume that does not exist yet, `VolumeStore` creates it, fills it from the image and mounts it if it
-has options or a plugin. As in Docker, a new container also fills a volume that exists, but is empty.
-Its base, `VolumeInventory`, finds the volumes and their records on the disk.
+If a container uses a volume that does not exist yet, `VolumeStore` creates it, fills it from the image and mounts it if
+it has options or a plugin. As in Docker, a new container also fills a volume that exists, but is empty. Its base class,
+`VolumeInventory`, finds the volumes and their records on the disk.
+
+A *standalone* container is one that belongs to no service, as after `docker run`. The managers give a replicated or
+moved volume a *primary node*, which uses it. Other nodes may keep a *copy*.
 
 Each volume has a lock. Creating, removing, copying or replacing a volume takes it, and containers that need it wait.
 
@@ -138,8 +141,9 @@ class VolumeStore(VolumeInventory):
         SwarmError.
 
         A new volume is filled from the directory `image`, and gets that directory's owner and mode. `mode` overrides
-        the mode. `writes` says that the container is about to start, and may write to the volume. If the container is
-        not new (`is_new`), it has had the volume since its creation, so the options are not compared again."""
+        the mode. `writes` says that the container is about to start, and may write to the volume. The options are
+        compared with those of the existing volume only if the container `is_new`: an older container has passed that
+        check already."""
         async with self._lock(spec.name):
             try:
                 if writes:
@@ -162,7 +166,7 @@ class VolumeStore(VolumeInventory):
                 if is_new:
                     self._check_same_options(spec)
                 await self._mount(container_id, spec.name, image)
-                if writes and self._has_version(spec.name):
+                if writes and self._needs_version_history(spec.name):
                     await asyncio.to_thread(self.history.advance_before_writes, spec.name)
                 self._provided.add(container_id)
                 if not self.is_standalone(container_id):
@@ -200,7 +204,7 @@ class VolumeStore(VolumeInventory):
                 spec, has_files = self._spec(name), not is_empty(image)
                 if has_files:
                     self._check_may_write(container_id, spec)
-                    if self._has_version(name):
+                    if self._needs_version_history(name):
                         self.history.advance_before_writes(name)
                 declared = (self.swarm.declared(name) or types.Volume()).spec
                 owner = owner_of(spec) or owner_of(declared) or owner_of(wanted)
@@ -300,7 +304,7 @@ class VolumeStore(VolumeInventory):
     async def remove_sidecar_volumes(self, lasting: Callable[[], Container[str]]) -> None:
         """Removes the unused anonymous volumes that a task shared with its sidecars.
 
-        `lasting` returns the ids of the pods whose volumes must stay."""
+        `lasting` returns the ids of the pods (a task with its sidecars) whose volumes must stay."""
         volumes = list(self._directory.glob(f"anonymous.*.{SHARED_PREFIX}*"))
         kept = lasting() if volumes else ()
         for volume in volumes:
@@ -370,7 +374,7 @@ class VolumeStore(VolumeInventory):
                 self._spec_file(name).unlink(missing_ok=True)
                 self.history.forget(name)
                 self._accepted.forget(name)
-                self._used_file(name).unlink(missing_ok=True)
+                self._last_use_marker(name).unlink(missing_ok=True)
                 self._standalone_marker(name).unlink(missing_ok=True)
                 self._restored_marker(name).unlink(missing_ok=True)
                 await self.swarm.stop_copying(name)
@@ -392,7 +396,7 @@ class VolumeStore(VolumeInventory):
                     released = self._released.upcoming
         async with self._lock(name):
             users = await asyncio.to_thread(self.users, name)
-            self._check_no_standalone(name, users)
+            self._check_no_standalone_users(name, users)
             if users:
                 raise InUse(f"the volume {name} is used on this node by {', '.join(users)}; stop these tasks first")
             yield self.path(name)
@@ -419,10 +423,10 @@ class VolumeStore(VolumeInventory):
 
         Raises InUse if a standalone container uses it, and FailedPrecondition if a plugin or a mounted device stores
         its files."""
-        self._check_no_standalone(name, self.users(name))
+        self._check_no_standalone_users(name, self.users(name))
         self._check_stored_locally(name)
 
-    def _check_no_standalone(self, name: str, users: Iterable[str]) -> None:
+    def _check_no_standalone_users(self, name: str, users: Iterable[str]) -> None:
         if standalone := ", ".join(user[:12] for user in users if self.is_standalone(user)):
             raise InUse(f"the volume {name} is used on this node by {standalone}; remove these containers first")
 
@@ -488,7 +492,7 @@ class VolumeStore(VolumeInventory):
         self._write_spec(spec)
         durable.rename(self.path(name), self.path(new))
         self._spec_file(name).unlink(missing_ok=True)
-        self._used_file(name).unlink(missing_ok=True)
+        self._last_use_marker(name).unlink(missing_ok=True)
         self.history.forget(name)
 
     def keep_as_volume(self, name: str, content: Path, labels: dict[str, str] | None = None) -> None:
@@ -518,16 +522,17 @@ class VolumeStore(VolumeInventory):
         return self._locks.setdefault(name, asyncio.Lock())
 
     def _mark_as_expected(self, name: str) -> None:
+        """Records that a named volume with data must exist on this node, so that its loss is noticed."""
         if is_named_volume(name) and binds(self._spec(name)):
             self.expected.add(name)
 
-    def _has_version(self, name: str) -> bool:
+    def _needs_version_history(self, name: str) -> bool:
         return (is_named_volume(name) and binds(self._spec(name))) or self.history.read(name) is not None
 
     def _check_same_options(self, wanted: types.VolumeSpec) -> None:
         """Raises FailedPrecondition if the existing volume differs from the wanted one.
 
-        A host in no swarm ignores other options, as Docker does."""
+        Other driver options cause only a warning on a host in no swarm, as in Docker, or if a task has run with them before."""
         existing = self._spec(wanted.name)
         check_same_options(wanted, existing, is_lenient=not self.swarm.node_id or self._accepted.has(wanted, existing))
 
@@ -535,7 +540,8 @@ class VolumeStore(VolumeInventory):
         """Checks that the container may write to the volume.
 
         Raises FailedPrecondition if a standalone container would write to outdated files. Raises InUse if the volume
-        allows a single writer, and has one. Conflicts between two tasks are left to the managers."""
+        allows only one container to write, and another one does. Conflicts between two tasks are left to the
+        managers."""
         name, is_standalone = spec.name, self.is_standalone(container_id)
         if is_standalone and self.swarm.node_id:
             about, declared = self.history.read(name), self.swarm.declared(name) or types.Volume()

@@ -1,4 +1,4 @@
-"""Lets rsync resume with the files that an interrupted run has left in the incoming copy of a volume.
+"""Lets rsync resume with the files that an interrupted run has left in the copy of a volume that this node is receiving.
 
 Two kinds of files may be wrong: the one that rsync was writing, and after a power cut all that had arrived. They get
 the mtime UNVERIFIED, so rsync never skips them. rsync writes each again, and reuses only the blocks whose checksums
@@ -76,7 +76,9 @@ def mark_unverified(incoming: Path, complete: Path) -> None:
 
 
 def remove_unverified(incoming: Path) -> None:
-    """Removes the files that no pass has verified. Call this after a successful pass. Blocks. Raises OSError."""
+    """Removes the files that still have the mtime UNVERIFIED, because the sender no longer has them.
+
+    Call this after a successful run of rsync. Blocks. Raises OSError."""
     for path, status in _walk_files(incoming):
         if status.st_mtime_ns == UNVERIFIED * 10**9:
             times = path.parent.lstat()

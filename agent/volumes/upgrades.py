@@ -1,7 +1,8 @@
 """Takes and restores the volume snapshots that make a rollback possible.
 
 A node takes them before a service gets another version, or before a stack gets a one-way release, whose changes to the
-data the earlier release cannot read. A volume snapshot is an ordinary volume, `NAME.before-TIME`. A restore copies it and
+data the earlier release cannot read. A volume snapshot is an ordinary volume, `NAME.before-TIME`. A database is stopped
+for its snapshot. Any other service, here called an *application*, may keep serving. A restore copies the snapshot and
 never changes it, so a power cut at any step leaves it whole. Its label has a *fingerprint*, a digest of the names and
 times of its files. If a user has written to it, the fingerprint no longer matches, and it is never pruned.
 """
@@ -117,7 +118,10 @@ async def keep_release_snapshot(store: VolumeStore, volume: str, name: str, cont
     await durable.sync_trees(content)
     if exists(store.path(name)):
         if not await _matches_fingerprint(store, name, RELEASE):
-            raise AlreadyExists(f"the volume {name} exists already")
+            raise AlreadyExists(
+                f"the snapshot of the volume {volume} cannot be stored, because the volume {name} exists already "
+                "with other files; remove that one if you no longer need it"
+            )
         await store.remove(name)
     await _prune_snapshots(store, volume, RELEASE)
     await store.change_on_disk(store.keep_as_volume, name, content, {RELEASE: await fingerprint(content)})

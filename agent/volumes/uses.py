@@ -24,6 +24,7 @@ class VolumeUses:
         return self._directories.owner_of(container_id) is ContainerOwner.STANDALONE
 
     def record_use(self, container_id: str, name: str, *, writes: bool) -> None:
+        """Records that the container uses the volume `name`. `writes` is recorded only for a standalone container."""
         for file in (_USED, _WRITES) if writes and self.is_standalone(container_id) else (_USED,):
             if name not in self._read_list(container_id, file):
                 path = self._list_file(container_id, file)
@@ -41,11 +42,13 @@ class VolumeUses:
         self._list_file(container_id, _WRITES).unlink(missing_ok=True)
 
     def stop_using(self, container_id: str) -> None:
+        """Records that the container uses no volume any more."""
         self._list_file(container_id, _USED).unlink(missing_ok=True)
         self._invalidate_cache(container_id)
         self.stop_writing(container_id)
 
     def used_by(self, container_id: str) -> set[str]:
+        """The names of the volumes that the container uses."""
         return self._read_list(container_id, _USED)
 
     def written_by(self, container_id: str) -> set[str]:

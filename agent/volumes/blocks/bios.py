@@ -1,6 +1,7 @@
 """Works out the writes to a device of the device mapper (LVM, LUKS) or of md (software RAID), from its trace events. Pure.
 
-These devices have no requests. They pass each write, a bio, on to other devices. Two events tell of it:
+These devices have no request queue, whose events could be traced. They pass each write, a bio, on to other devices. Two
+events report a bio:
 
 * `block_bio_queue` has all its sectors, but the data arrives later. So a write is *running* until it has completed.
 * `block_bio_complete` comes when all data has arrived. If the device has split the bio, the event has only the last part.
@@ -53,7 +54,7 @@ class RunningWriteTracker:
                 written.append((0, end))
             self._completed += end - (start if self._reports_parts or whole is None else whole)
         if len(self._starts) > MAX_RUNNING:
-            raise OSError("too many writes have not completed")
+            raise OSError(f"more than {MAX_RUNNING:,} writes to the disk are pending, which is too many to track")
         return written
 
     def _remove_running_write(self, end: int) -> int | None:

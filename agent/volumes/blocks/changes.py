@@ -1,7 +1,8 @@
 """Finds the blocks of a file that have changed, without reading the file.
 
-After a flush, a file's content follows from its extents and from the sectors that they name. So a block is unchanged if it
-lies in the same sectors as before, and the disk's trace has no write to them. It does not matter which inode has the block.
+After a flush, a file's content follows from its extents and from the sectors that they name. So a block is unchanged if
+it lies in the same sectors as before, and the kernel's trace of the disk's writes (`trace`) has no write to them. It
+does not matter which inode has the block.
 
 A remap, such as a reflink into the file, can take blocks away and bring them back. A reader may have seen other contents in
 between. So after a remap, this module reports all blocks of the file as changed.
@@ -66,7 +67,7 @@ class ChangedBlockTracker:
         self._places: dict[int, Ranges] = {}  # position on the disk minus that in the file → bytes of the disk
         self._sectors: Ranges = []  # all of those
         self._written: Ranges | None = []  # those with a write since `take_changes`; None if unknown
-        self.noted = len(disk.recent)
+        self.recorded_count = len(disk.recent)  # how many of those writes this tracker has seen
         disk.files.add(self)
 
     @property
@@ -78,8 +79,8 @@ class ChangedBlockTracker:
 
         Returns None if the changes are unknown. Blocks, and raises OSError.
 
-        The caller then makes its copy `size` bytes long. The caller must read with O_DIRECT, because the page cache can
-        lag behind direct writes."""
+        `size` is the file's size, to which the caller must truncate or extend its copy. The caller must read the
+        changed blocks with O_DIRECT, because the page cache can lag behind direct writes."""
         if (status := os.fstat(file)).st_dev != self._disk.device:
             return None
         if struct.unpack_from("=I", fcntl.ioctl(file, _GET_FLAGS, bytes(8)))[0] & _NOT_PLAIN:
@@ -112,9 +113,9 @@ class ChangedBlockTracker:
         """Records which of the latest writes to the disk have changed blocks of this file.
 
         `recent` has the merged ranges of those writes, if the caller has computed them already."""
-        if recent is None or self.noted:
-            recent = union(self._disk.recent[self.noted :])
-        self.noted = len(self._disk.recent)
+        if recent is None or self.recorded_count:
+            recent = union(self._disk.recent[self.recorded_count :])
+        self.recorded_count = len(self._disk.recent)
         if self._written is not None and (own := intersect_ranges(recent, self._sectors)):
             self._written = union(self._written, own) if len(self._written) < MAX_RANGES else None
 
@@ -132,7 +133,11 @@ def track_changed_blocks(directory: Path) -> ChangedBlockTracker | None:
                 _disks[key] = _TracedDisk(directory)
             except OSError as error:
                 if str(error) != why_writes_are_not_traced(directory):
-                    log.info("the writes to the disk of %s cannot be traced: %s", directory, error)
+                    log.info(
+                        "copies of volumes read large files whole, because the writes to the disk of %s cannot be traced: %s",
+                        directory,
+                        error,
+                    )
                 _refused[key] = time.monotonic() + RETRY_DELAY, str(error)
                 return None
             _refused.pop(key, None)
@@ -156,7 +161,7 @@ class _TracedDisk:
     def __init__(self, directory: Path) -> None:
         self.device, self.is_closed = directory.stat().st_dev, False
         self.files: WeakSet[ChangedBlockTracker] = WeakSet()
-        self.recent: Ranges = []  # writes that some files have not noted yet
+        self.recent: Ranges = []  # writes that some files have not recorded yet
         self._trace = DiskWriteTrace(self.device)
         self.running = self._trace.running
         try:
@@ -185,6 +190,7 @@ class _TracedDisk:
                     raise OSError("a test reflink did not appear in the kernel's trace")
 
     def read_trace(self) -> None:
+        """Adds the kernel's new write events to `recent`, and resets the trackers of remapped files. An error ends tracing."""
         try:
             self.recent += () if self.is_closed else self._trace.read()
         except OSError as error:
@@ -226,7 +232,7 @@ class _TracedDisk:
             recent = union(self.recent)
             for file in self.files:
                 file.record_disk_writes(recent)
-                file.noted = 0
+                file.recorded_count = 0
             self.recent = []
             self.is_closed |= not self.files
 

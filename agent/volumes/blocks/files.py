@@ -24,15 +24,15 @@ def read_ranges(file: int, ranges: Ranges) -> Iterator[tuple[int, bytes]]:
             yield start, aligned[: os.preadv(file, [memoryview(aligned)[: end - start]], start)]
 
 
-def write_parts(file: int, parts: Iterable[tuple[int, bytes]], check: Callable[[int], None]) -> None:
-    """Writes the parts at their offsets. `check` is called with the size of each part, and may raise to stop the
+def write_parts(file: int, parts: Iterable[tuple[int, bytes]], before_write: Callable[[int], None]) -> None:
+    """Writes the parts at their offsets. `before_write` is called with the size of each part, and may raise to stop the
     writing.
 
-    It regularly flushes the file and drops it from the page cache. So the cache and most of the disk's queue stay free
-    for the containers."""
+    It regularly flushes the file and drops it from the page cache. So the page cache and most of the disk's I/O queue
+    stay free for the containers."""
     unflushed = 0
     for offset, data in parts:
-        check(len(data))
+        before_write(len(data))
         if os.pwrite(file, data, offset) != len(data):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         unflushed += len(data)

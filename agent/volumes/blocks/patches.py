@@ -113,7 +113,8 @@ class BlockPatches:
         """Adds the blocks that have changed since the last call to the file's patch. Returns False if the file cannot be
         patched, and must be copied whole.
 
-        `check` is called with the size of each message before it is stored. Blocks, and raises OSError."""
+        `check` is called with the size of each part of the patch before it is stored, and may raise to stop the work.
+        `settled` says for which files an unchanged ctime proves that they are unchanged. Blocks, and raises OSError."""
         known = self._baseline.files.pop(path, None)  # so an error cannot lose changes
         if known is None or not stat.S_ISREG(status.st_mode) or status.st_nlink != 1:
             return False
@@ -136,9 +137,9 @@ class BlockPatches:
     def finish_patch(self, path: bytes, handle: int, status: os.stat_result) -> None:
         """Finishes the patch of a file by adding the file's attributes.
 
-        Call this after the last `add_changed_blocks` of the file, while no container writes. Blocks, and raises OSError.
-        About one patch of each round also gets the digest of a random piece. The receiver checks its patched file
-        against that digest."""
+        Call this after the last `add_changed_blocks` of the file, while no container writes. Blocks, and raises
+        OSError. As a spot check, on average one patch of each round also gets the digest of a random MiB of its file.
+        The receiver checks its patched file against that digest."""
         end = self._ends[path]
         end.attributes.CopyFrom(read_attributes(files.descriptor_path(handle), status))
         if self._parts[path] and status.st_size and not secrets.randbelow(len(self._ends)):

@@ -1,9 +1,11 @@
-"""Applies patches (changed blocks) on the node that keeps a copy. It writes no whole files, and changes no complete
-copy.
+"""Applies patches (changed blocks) on the node that keeps a copy. It avoids writing whole files, and never changes a
+complete copy.
 
-The directory `spares` has a hard link to each recent version of a patched file. A version with no other link is *free*:
-it belongs to no copy any more. A free version first gets the blocks that it has missed, and then the patch. It then
-replaces the file in the incoming copy. So each block is written twice. If no version is free, the file is copied whole.
+The *incoming* copy is the one being received. It shares its files with the last complete copy through hard links, so
+they cannot be patched in place. Instead, the directory `spares` has a hard link to each recent version of a patched
+file. A version with no other link is *free*: it belongs to no copy any more. A free version first gets the blocks that
+it has missed, and then the patch. It then replaces the file in the incoming copy. So each block is written twice. If no
+version is free, the file is copied whole.
 
 The list of missed blocks is kept in memory only. So the spares are removed after a restart.
 """
@@ -72,7 +74,8 @@ class SpareFiles:
         self._work.unlink(missing_ok=True)
 
     def apply_patches(self, tree: Path, messages: Iterator[FilePatch], check: Callable[[int], None]) -> None:
-        """Patches the files below `tree`. `check` gets the size of each write. Raises Conflict if a patch does not fit."""
+        """Patches the files below `tree`. `check` gets the size of each write. Raises Conflict if a file is missing, or
+        has the wrong checksum after its patch."""
         for first in messages:
             if not is_inside(first.path):
                 raise InvalidArgument(f"{first.path[:80]!r} is not a path inside a volume")
@@ -83,7 +86,9 @@ class SpareFiles:
                     with files.ignoring_errnos(*PATH_GONE_ERRNOS):
                         handle = stack.enter_context(files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory))
                 if directory is None or handle is None or not stat.S_ISREG(os.fstat(handle).st_mode):
-                    raise Conflict(f"the copy lacks the file {os.fsdecode(first.path)!r}")
+                    raise Conflict(
+                        f"the changed blocks of {os.fsdecode(first.path)!r} cannot be applied, because the copy lacks that file"
+                    )
                 old = stack.enter_context(files.opened(files.descriptor_path(handle), os.O_RDONLY))
                 if _changes_only_times(first, old):
                     write_times(Path(files.descriptor_path(old)), first.attributes, follow_symlinks=True)
@@ -133,9 +138,11 @@ def _write_patch(
         if message.HasField("attributes"):
             files.resize_and_punch_holes(file, message.size, union(ranges_from_edges(message.holes)))
             if message.sample_digest and message.sample_digest != digest_of_piece(file, message.sample_at):
-                raise Conflict(f"the patched file {os.fsdecode(path)!r} differs from the volume's")
+                raise Conflict(
+                    f"the copy of {os.fsdecode(path)!r} has the wrong checksum after its changed blocks were applied"
+                )
             return written, message
-    raise InvalidArgument(f"the patch of {os.fsdecode(path)!r} ends before its last message")
+    raise InvalidArgument(f"the sending node sent only a part of the changed blocks of {os.fsdecode(path)!r}")
 
 
 def _changes_only_times(patch: FilePatch, file: int) -> bool:

@@ -58,7 +58,7 @@ class DiskWriteTrace:
         place = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
         self._disk = place.parent if exists(place / "partition") else place
         self._first_sector = 0 if self._disk == place else int((place / "start").read_text())
-        _check_file_system(place.name)
+        _check_file_system_is_traceable(place.name)
         self._bios = None if exists(self._disk / "mq") else _bio_tracker_for(self._disk)
         self.remapped: set[int] = set()  # inodes; `read` adds to them, and the caller clears them
         self._device, self._arrivals = device, select.epoll()
@@ -69,21 +69,23 @@ class DiskWriteTrace:
             self.close = stack.pop_all().close
 
     def _create_trace_instance(self, stack: ExitStack) -> None:
-        def held(descriptor: int) -> int:
+        def close_later(descriptor: int) -> int:
             stack.callback(os.close, descriptor)
             return descriptor
 
-        instances = Path(f"/proc/self/fd/{held(detached_mount('tracefs'))}/instances")
+        instances = Path(f"/proc/self/fd/{close_later(detached_mount('tracefs'))}/instances")
         instance = instances / f"{_PREFIX}{secrets.token_hex(8)}"
-        fcntl.flock(lock := held(os.open(instances, os.O_RDONLY)), fcntl.LOCK_EX)  # hosts of a lab share the kernel
+        fcntl.flock(
+            lock := close_later(os.open(instances, os.O_RDONLY)), fcntl.LOCK_EX
+        )  # hosts of a lab share the kernel
         for left in instances.glob(f"{_PREFIX}*"):
             _remove_trace_instance(left)
         instance.mkdir()
         stack.callback(_remove_trace_instance, instance)
-        self._pipe = held(os.open(instance / "trace_pipe", os.O_RDONLY | os.O_NONBLOCK))
+        self._pipe = close_later(os.open(instance / "trace_pipe", os.O_RDONLY | os.O_NONBLOCK))
         fcntl.flock(lock, fcntl.LOCK_UN)
         self._arrivals.register(self._pipe, select.EPOLLIN)  # unlike `poll`, it does not keep a closed trace alive
-        held(os.open(instance / "free_buffer", os.O_WRONLY))  # the trace stops if this process is killed
+        close_later(os.open(instance / "free_buffer", os.O_WRONLY))  # the trace stops if this process is killed
         for name, value in {
             "options/disable_on_free": 1,
             "options/context-info": 0,
@@ -119,7 +121,7 @@ class DiskWriteTrace:
         completes. `running` lists those writes meanwhile."""
         counted, written = self._read_sector_counter(), []
         if counted < self._last_count:
-            raise OSError(f"{self._disk.name} was attached again")
+            raise OSError(f"the disk {self._disk.name} was attached again, so writes may have been missed")
         self._last_count = counted
         for wait in COMMIT_WAITS:
             time.sleep(wait)
@@ -128,7 +130,7 @@ class DiskWriteTrace:
             written += self._to_byte_ranges(self._written_sectors(text))
             if self._first_count + self._seen >= counted:
                 return written
-        raise OSError(f"the trace of {self._disk.name} lacks writes")
+        raise OSError(f"the kernel's trace has missed some writes to the disk {self._disk.name}")
 
     def running(self) -> Ranges:
         """The byte ranges of the writes that `read` has already returned, but that have not completed yet, unsorted."""
@@ -157,7 +159,7 @@ class DiskWriteTrace:
             while len(parts) < MAX_READS and (part := os.read(self._pipe, 1 << 16)):
                 parts.append(part)
         if _LOST.search(text := b"".join(parts)) or len(parts) == MAX_READS:
-            raise OSError(f"{self._disk.name} writes faster than its trace is read")
+            raise OSError(f"the disk {self._disk.name} writes faster than its trace is read")
         return text
 
     def _read_sector_counter(self) -> int:
@@ -169,7 +171,7 @@ def _sector_ranges(events: Iterable[tuple[bytes, bytes]]) -> Ranges:
     return [(int(sector), int(sector) + int(count)) for sector, count in events]
 
 
-def _check_file_system(name: str) -> None:
+def _check_file_system_is_traceable(name: str) -> None:
     """Raises OSError unless the device `name` has ext4 or XFS in a mode whose writes can be traced to their files.
 
     For that, a file's extents must name sectors of this device, and flushing the file must write to those sectors."""

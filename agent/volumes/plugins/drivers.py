@@ -32,6 +32,7 @@ class Drivers:
         return [self._states[name] for name in sorted(self._states)]
 
     def set_managed(self, state: VolumeDriver, endpoint: Endpoint | None = None) -> None:
+        """Records the state of a plugin that the agent runs. `endpoint` is None while it is not running."""
         self._managed[state.name], self._states[state.name] = endpoint, state
         self.changed.beat()
 
@@ -40,7 +41,7 @@ class Drivers:
         if self._states.pop(name, None) is not None:
             self.changed.beat()
 
-    def knows(self, name: str) -> bool:
+    def has_plugin(self, name: str) -> bool:
         return name in self._managed or name in discover(self._directories)
 
     async def require(self, name: str) -> Endpoint:
@@ -63,6 +64,7 @@ class Drivers:
         return endpoint
 
     async def run(self) -> None:
+        """Probes all volume plugins regularly and records their states, until cancelled."""
         await check_each_regularly(lambda: {*self._states, *discover(self._directories)}, self.require)
 
 
@@ -72,7 +74,11 @@ async def probe(endpoint: Endpoint) -> str:
         kinds = (await endpoint.call("Plugin.Activate", PROBE_TIMEOUT)).get("implements")
     except PluginError as error:
         return error.problem
-    return "" if isinstance(kinds, list) and "VolumeDriver" in kinds else f"provides no volumes, but {kinds!a:.80}"
+    return (
+        ""
+        if isinstance(kinds, list) and "VolumeDriver" in kinds
+        else f"is not a volume plugin: it implements {kinds!a:.80}"
+    )
 
 
 async def check_each_regularly(

@@ -4,10 +4,11 @@ A node asks the plugin for one mount of a volume, however many containers use it
 directory, where containers find it. Plugins refuse repeated calls, and forget volumes when they crash. So:
 
 * The id of a mount is on disk before the plugin gets it, and stays until the plugin has answered its `Unmount`.
-* A mount that is in doubt is never repaired. It is unmounted, and the next one has a new id.
+* A mount that may be broken is never repaired. It is unmounted, and the next one has a new id.
 * Before each mount, the plugin is asked to create the volume unless it knows it.
-* A plugin that counts its mounts may skip the next one after a failed `Unmount`, and return the empty directory below. So
-  if a volume was a filesystem of its own, it must be one again, until the plugin has unmounted it without an error.
+* A plugin that counts its mounts may skip the next one after a failed `Unmount`, and return the empty directory below.
+  So the node notes when a volume's mount is the root of a file system. Until the plugin has unmounted it without an
+  error, the node refuses a mount that is only a plain directory.
 
 A container cannot get a new mount while it runs. So if a mount dies, its containers are killed, and their restart
 policies apply.
@@ -191,7 +192,7 @@ class PluginVolumes:
         try:
             await plugin.call("VolumeDriver.Unmount", CALL_TIMEOUT, Name=name, ID=known.id)
         except PluginRefused as error:  # usual after a crash
-            log.warning("volume %s: %s", name, error)
+            log.warning("the volume %s is unmounted on the host, but perhaps not in its plugin: %s", name, error)
             is_clean = False
         # Not earlier: JuiceFS must unmount it itself, and rclone 1.73 hangs at its start if it can restore a mount.
         if known.source and await is_dead_mount(Path(known.source)):
@@ -225,7 +226,8 @@ class PluginVolumes:
 
 
 async def _has_volume(plugin: Endpoint, name: str) -> bool:
-    """Whether the plugin has the volume. The protocol has no special error for an unknown volume."""
+    """Whether the plugin has the volume. Any refusal counts as no, because the protocol has no special error for an
+    unknown volume."""
     try:
         return bool((await plugin.call("VolumeDriver.Get", CALL_TIMEOUT, Name=name)).get("volume"))
     except PluginRefused:
@@ -233,7 +235,9 @@ async def _has_volume(plugin: Endpoint, name: str) -> bool:
 
 
 async def _is_certainly_gone(plugin: Endpoint, name: str) -> bool:
-    """Whether the volume is certainly gone. `Get` also fails if the plugin cannot reach its storage."""
+    """Whether the plugin neither lists the volume nor finds it.
+
+    A failed `Get` alone proves nothing, because it also fails if the plugin cannot reach its storage."""
     try:
         listed = (await plugin.call("VolumeDriver.List", CALL_TIMEOUT)).get("volumes") or []
     except PluginRefused:

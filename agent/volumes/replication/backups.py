@@ -28,6 +28,8 @@ Result = BackUpTogetherResponse.Result
 
 @dataclass
 class VolumeBackups:
+    """Makes restic backups of this node's volumes."""
+
     store: VolumeStore
     freezer: Freezer
     clock: Clock
@@ -35,9 +37,10 @@ class VolumeBackups:
     async def make(self, repositories: Sequence[BackupRepository], frozen: Frozen, label: BackupSet) -> list[Result]:
         """Backs up the volumes as they are at one instant, and returns a result for each.
 
-        `label` describes the backup set to which the backups belong, and is empty if there is none. It is read only
-        after the freeze. Raises SwarmError if the files cannot be captured. Other errors concern one volume, and are in
-        its result."""
+        `frozen` pauses the containers. `label` describes the backup set (backups of several volumes from one instant)
+        to which these belong, and is empty if there is none. It is read only after the freeze, so the caller may fill
+        it in until then. Raises SwarmError if the local snapshot of the files fails. Other errors concern one volume,
+        and are in its result."""
         results = {each.volume: Result(volume=each.volume) for each in repositories}
         ready: dict[str, tuple[Restic, VolumeMetadata]] = {}
         for each in repositories:
@@ -46,7 +49,7 @@ class VolumeBackups:
                 ready[each.volume] = restic, await self._prepare_backup(each.volume, restic)
         async with snapshots(self.store, list(ready), frozen, self.clock) as paths:
             at, tags = (label.at.seconds, as_tags(label)) if label.HasField("at") else (self.clock.wall(), [])
-            await asyncio.gather(*map(self._update_copies, ready))  # one round serves a whole set
+            await asyncio.gather(*map(self._update_failover_copies, ready))  # one round serves a whole set
             for name, (restic, version) in ready.items():
                 with self._recording_error(results[name]):
                     made = await restic.back_up(paths[name], at, [volume_versions.as_tag(version), *tags])
@@ -81,9 +84,10 @@ class VolumeBackups:
         declared = self.store.swarm.declared(repository.volume)
         return declared is not None and bool(read_back_of(declared.backup, repository.plan.target).damage)
 
-    async def _update_copies(self, name: str) -> None:
-        """Brings the copies of a volume with failover up to date. The managers do not fail over to a copy that is older
-        than a backup."""
+    async def _update_failover_copies(self, name: str) -> None:
+        """If the volume can fail over, brings its copies on other nodes up to date.
+
+        That is needed because the managers do not fail over to a copy that is older than a backup."""
         if (declared := self.store.swarm.declared(name)) and declared.spec.copies.HasField("failover"):
             await self.store.swarm.catch_up(name)
 

@@ -1,10 +1,11 @@
 """Makes a *capture*: a local copy of a directory tree that shows one instant, although containers write to the tree. The
 containers are frozen (paused) only for the last changes.
 
-It starts from a list of the files' versions (`listing`). A partial capture has only the files that have changed since the list.
+It starts from a list of the files with their inodes and ctimes (`listing`). A partial capture has only the files that
+have changed since the list.
 
-1. While containers run, each settled file is copied into a staging directory (`pool`), which records its version: the
-   inode and its ctime.
+1. While containers run, each settled file (see below) is copied into a staging directory (`pool`), which records its
+   version: the inode and its ctime.
 2. While containers are frozen, the tree is compared with the list. Only versions that the pool lacks are copied. An unchanged
    file costs one `stat`, and an unchanged directory is not read.
 3. After the thaw, the new tree is built from the pool. The source is not read again.
@@ -63,7 +64,10 @@ async def sync_running_writes(source: Path, clock: Clock, limits: Limits) -> Set
     try:
         writing = await in_own_thread(lambda: await_writes(source, before, before - limits.longest_write), SYNC_TIMEOUT)
     except TimeoutError as error:
-        raise DeadlineExceeded(f"a write to the disk of {source} did not complete within {SYNC_TIMEOUT:g} s") from error
+        raise DeadlineExceeded(
+            f"the volume {source.name} cannot be copied, because a write has been hanging for {SYNC_TIMEOUT:g} s; "
+            f"check the disk of {source}"
+        ) from error
     except (OSError, RuntimeError) as error:  # the latter if the host has no thread left
         raise InternalError(f"the volume {source.name} cannot be copied: {error}") from error
     await durable.sync_file_system(source)
@@ -175,10 +179,10 @@ class Capture:
                 break
         if expected > self._limits.max_frozen:
             raise await freeze_too_long_error(self._source, self._limits, expected)
-        self._keeping_up.append(asyncio.create_task(self._update_pool_until_freeze()))
+        self._keeping_up.append(asyncio.create_task(self._copy_changed_blocks_until_freeze()))
 
-    async def _update_pool_until_freeze(self) -> None:
-        """Keeps copying the changed blocks of the tracked files until the freeze begins.
+    async def _copy_changed_blocks_until_freeze(self) -> None:
+        """Keeps copying the changed blocks of files that are still being written, so that little is left for the freeze.
 
         Other volumes or nodes may need minutes until they are ready for the freeze."""
         with suppress(OSError, SwarmError):  # `copy_last_changes` repeats the work

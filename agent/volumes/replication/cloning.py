@@ -1,4 +1,6 @@
-"""Makes the volumes for the clone of a stack: from other volumes of this node, or from their backups."""
+"""Makes the volumes for a clone of a stack, which is a second stack that starts with a copy of the first one's data.
+
+The files come from other volumes of this node, or from their backups."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
@@ -33,8 +35,8 @@ async def clone(
 ) -> AsyncGenerator[CloneVolumesResponse]:
     """Creates the requested volumes from other volumes or from backups. Yields the progress, and then the result.
 
-    No volume appears before all are complete. A second call replaces what the first one made. With `keep`, the copies
-    become volume snapshots instead of volumes of a clone. Raises SwarmError."""
+    No volume appears before all are complete. A second call replaces what the first one made. If `keep` is given, it
+    gets each copy and stores it as a volume snapshot for a rollback, and no clone is made. Raises SwarmError."""
     response = CloneVolumesResponse()
     async with AsyncExitStack() as stack:
         places = {each.name: await stack.enter_async_context(store.scratch()) for each in request.volumes}
@@ -57,7 +59,7 @@ async def clone(
             async for report in reports:
                 yield report
         await filling
-        response.size_bytes = await _install_all(store, request, places, keep)
+        response.size_bytes = await _install_volumes_or_snapshots(store, request, places, keep)
     yield response
 
 
@@ -86,7 +88,7 @@ async def _restore_backups(request: CloneVolumesRequest, places: Mapping[str, Pa
     return [await _restore_backup(each.repository, each.backup_id, places[each.name]) for each in from_backups]
 
 
-async def _install_all(
+async def _install_volumes_or_snapshots(
     store: VolumeStore, request: CloneVolumesRequest, places: Mapping[str, Path], keep: KeepAsSnapshot | None
 ) -> int:
     """Turns the filled directories `places` into volumes, or with `keep` into volume snapshots. Returns their bytes."""
@@ -146,6 +148,8 @@ async def _restore_backup(repository: BackupRepository, backup_id: str, place: P
 
 
 async def _install_volume(store: VolumeStore, spec: VolumeSpec, content: Path) -> None:
+    """Makes the directory `content` the volume `spec.name`. It replaces an existing volume only if that has the same labels."""
+
     def put_in_place() -> None:
         store.replace(spec.name, content, spec)
         store.history.record_restore(spec.name, None, None)

@@ -1,6 +1,6 @@
 """Freezes (pauses) the containers of a volume while its last changes are copied, so that the copy is consistent.
 
-Freezing the file system instead of the containers would also freeze the node's log.
+Freezing the file system instead of the containers would also block swarmd's own writes to it.
 """
 
 import asyncio
@@ -57,7 +57,10 @@ class Freezer:
             yield
             for container_id in await asyncio.to_thread(users):
                 if await self._is_running_unpaused(container_id):
-                    raise Unavailable(f"container {container_id} started while the files were copied")
+                    raise Unavailable(
+                        f"the copy may be inconsistent, because container {container_id} started while the files were "
+                        "copied; try again"
+                    )
 
     async def _is_running_unpaused(self, container_id: str) -> bool:
         state = await self.runtime.state(container_id)
@@ -85,7 +88,7 @@ class Freezer:
                     if commands.after:
                         await self._run_command(user, commands.after)
                 except SwarmError as error:  # the other containers still need the command
-                    log.warning("container %s: %s", user, error)
+                    log.warning("the volume's command for after a copy failed in container %s: %s", user, error)
                     failures.append(error)
         if failures:
             raise failures[0]
@@ -101,7 +104,7 @@ class Freezer:
     async def thaw_all(self) -> None:
         """Resumes the containers that an earlier process left frozen. Call this when the agent starts."""
         for path in list(self._place.glob("*")):
-            log.warning("container %s was left frozen by an earlier process and is resumed now", path.name)
+            log.warning("unpausing container %s, which swarmd had paused for a copy before it restarted", path.name)
             with suppress(SwarmError):  # it has exited
                 await self._thaw(path.name)
 

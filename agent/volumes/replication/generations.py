@@ -1,8 +1,8 @@
 """Makes sure that containers mount the current files of a volume, and that no copy overwrites files with newer writes.
 
 A volume's *contents* are one set of its files: those in use, a copy, or what a move left behind. The managers raise the
-volume's *generation* when they choose other contents, as in a failover or move. The new primary node then puts its copy,
-its own files, or an empty directory into use.
+volume's *generation* when they choose other contents, as in a failover or move. The new *primary node*, which is the
+one that uses the volume, then puts its copy, its own files, or an empty directory into use.
 
 The previous contents are never merged. They are renamed to the volume `NAME.before-TIME`. If the copy has all their
 writes, that volume is removed after their checksums were compared (`comparison.leftovers`).
@@ -63,7 +63,9 @@ async def _put_into_use(store: VolumeStore, volume: types.Volume, clock: Clock) 
         _check_files_not_lost(store, volume, own)
     source = ContentsSource.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
     if source is ContentsSource.OWN:
-        await asyncio.to_thread(_record_put_into_use, store, volume, None if exists(place) else VolumeMetadata())
+        await asyncio.to_thread(
+            _write_metadata_of_chosen_files, store, volume, None if exists(place) else VolumeMetadata()
+        )
         return
     if source is ContentsSource.EMPTY:
         await save_copy_if_newer(
@@ -84,7 +86,9 @@ async def _put_into_use(store: VolumeStore, volume: types.Volume, clock: Clock) 
                 used_at = seconds_of(volume.namesake.used_at) or None
                 await store.change_on_disk(store.replace, name, store.copies.complete_directory(name), spec, used_at)
         store.history.start_new_branch(name)
-        await asyncio.to_thread(_record_put_into_use, store, volume, copy or VolumeMetadata(), is_copy=copy is not None)
+        await asyncio.to_thread(
+            _write_metadata_of_chosen_files, store, volume, copy or VolumeMetadata(), is_copy=copy is not None
+        )
         await store.copies.remove_while_locked(name)
     if duplicate:  # last, so that an interruption loses nothing
         store.duplicates[duplicate] = name
@@ -94,7 +98,7 @@ async def _put_into_use(store: VolumeStore, volume: types.Volume, clock: Clock) 
 def _has_all_writes(copy: VolumeMetadata | None, own: VolumeMetadata | None) -> bool:
     """Whether the copy certainly has all writes of this node's own volume of that name.
 
-    False if that volume never had a primary node, because its version then does not advance with writes."""
+    False if the managers never gave that volume a primary node, because its writes were then not recorded."""
     if copy is None or own is None or not (own.volume_id and own.version.branches):
         return False
     return volume_versions.contains(copy.version, own.version)
@@ -117,7 +121,7 @@ def metadata_when_put_into_use(
     return about
 
 
-def _record_put_into_use(
+def _write_metadata_of_chosen_files(
     store: VolumeStore, volume: types.Volume, taken: VolumeMetadata | None, *, is_copy: bool = False
 ) -> None:
     """Writes the volume's metadata after this node has put the contents `taken` into use.

@@ -1,7 +1,9 @@
 """Stages the files for a point-in-time copy of a volume (`capture`), and builds the directory tree from them.
 
 The staging directory is the *pool*. Most files go there while the containers run, and the rest while they are frozen. A
-file is *settled* if no write to it can still be running, so that any further change gives it a new ctime.
+file is *settled* if no write to it can still be running, so that any further change gives it a new ctime. The *file
+list* (`listing`) has the inode and ctime of each file from before the copy began. A `whole` copy gets all files, and
+any other only those that have changed since that list.
 """
 
 import errno
@@ -88,7 +90,7 @@ class StagedFiles:
     def add_listed(self, unsent: Iterable[bytes]) -> None:
         """Adds all directories of the file list, and for a `whole` capture all its files.
 
-        The later steps copy the files in `unsent` even if they have not changed."""
+        `unsent` are the files that the receivers still lack, so the later steps copy them even if they have not changed."""
         self.directory.mkdir(exist_ok=True)
         wanted = {}
         for each in read_records(self._listing.fileno()):
@@ -124,16 +126,16 @@ class StagedFiles:
         for path, handle, status in found:
             settled = self._settled.includes(status)
             if self._patches is not None and self._patches.add_changed_blocks(
-                path, handle, status, self._check_write, self._settled
+                path, handle, status, self._check_room_and_not_abandoned, self._settled
             ):
                 followed.add(path)
-            elif not stat.S_ISDIR(status.st_mode) and (settled or self._is_worth_tracking(status)):
+            elif not stat.S_ISDIR(status.st_mode) and (settled or self._is_worth_tracking_blocks(status)):
                 with ignoring_errnos(errno.ENODATA):
                     if self._add_file(handle, status, settled=settled) in self._blocks and not settled:
                         followed.add(path)
         self.followed = followed
 
-    def _is_worth_tracking(self, status: os.stat_result) -> bool:
+    def _is_worth_tracking_blocks(self, status: os.stat_result) -> bool:
         """Whether to track the file's writes block by block: it is large, or a write with O_DIRECT to it may still be
         running.
 
@@ -150,7 +152,7 @@ class StagedFiles:
         for path, handle, status in self._open_each(self._changed, with_new=True):
             self._changed[path] = status
             if self._patches is not None and self._patches.add_changed_blocks(
-                path, handle, status, self._check_write, self._settled
+                path, handle, status, self._check_room_and_not_abandoned, self._settled
             ):
                 self._patches.finish_patch(path, handle, status)
             else:
@@ -247,7 +249,7 @@ class StagedFiles:
             copy.unlink(missing_ok=True)
         if stat.S_ISREG(status.st_mode):
             with opened(descriptor_path(handle), os.O_RDONLY) as old, opened(str(copy), os.O_RDWR | os.O_CREAT) as new:
-                if self._copy_changes(old, new, status, is_new=is_new) or self._copy_whole_file(
+                if self._copy_changed_blocks(old, new, status, is_new=is_new) or self._copy_whole_file(
                     old, new, status, is_new=is_new
                 ):
                     self._updatable.add(inode)
@@ -260,16 +262,16 @@ class StagedFiles:
             self._versions[inode] = status.st_ctime_ns
         return inode
 
-    def _copy_changes(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
+    def _copy_changed_blocks(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
         """Copies only the file's changed blocks. Returns False if they are not known."""
         blocks = self._blocks.pop(_inode_key(status), None)  # so an error cannot lose changes
-        if is_new and self._is_worth_tracking(status) and self._limits.max_followed and not self._is_frozen:
+        if is_new and self._is_worth_tracking_blocks(status) and self._limits.max_followed and not self._is_frozen:
             blocks = track_changed_blocks(self._source)
         if blocks is None or (changes := blocks.take_changes(old, status.st_size)) is None:
             return False
         if not (is_new and reflink(old, new)):
             with opened(descriptor_path(old), os.O_RDONLY | os.O_DIRECT) as direct:
-                files.write_parts(new, files.read_ranges(direct, changes.changed), self._check_write)
+                files.write_parts(new, files.read_ranges(direct, changes.changed), self._check_room_and_not_abandoned)
         files.resize_and_punch_holes(new, status.st_size, changes.holes)
         self._blocks[_inode_key(status)] = blocks
         if len(self._blocks) > self._limits.max_followed:
@@ -307,7 +309,7 @@ class StagedFiles:
     def _copy_bytes(self, old: int, new: int, size: int) -> None:
         """Copies a file's data, and keeps its holes."""
         for offset, end in split_ranges(intersect_ranges(files.data_ranges(old), [(0, size)]), _CHUNK_BYTES):
-            self._check_write(end - offset)
+            self._check_room_and_not_abandoned(end - offset)
             os.lseek(new, offset, os.SEEK_SET)
             while (left := end - (at := os.lseek(new, 0, os.SEEK_CUR))) and os.sendfile(new, old, at, left):
                 pass
@@ -317,7 +319,7 @@ class StagedFiles:
         if self.abandoned:
             raise InterruptedError
 
-    def _check_write(self, size: int) -> None:
+    def _check_room_and_not_abandoned(self, size: int) -> None:
         self._raise_if_abandoned()
         check_room(self.directory, size)
 

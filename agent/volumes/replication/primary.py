@@ -125,8 +125,8 @@ class PrimaryVolumes:
         """Starts a round of replication for the volume, and waits for it. Returns early if copying fails or takes too
         long.
 
-        It does not wait until the managers know of the new copies. If this node is then lost, the other nodes report
-        their copies at once (`reporting`)."""
+        It need not wait until the managers know of the new copies: if this node is lost, the nodes with the copies
+        report them at once (`reporting`)."""
         volume = self.store.swarm.declared(name)
         if volume is None or volume not in self.volumes_in_use_here():
             return
@@ -172,7 +172,7 @@ class PrimaryVolumes:
             while True:
                 changed = self._changed.upcoming  # also notices changes during this pass
                 if (
-                    not await self._apply_primary_nodes()
+                    not await self._apply_choices_of_primary_nodes()
                 ):  # a failed attempt is a change too, and must not repeat itself at once
                     changed = self._changed.upcoming
                 mine = self.volumes_in_use_here()
@@ -210,8 +210,7 @@ class PrimaryVolumes:
     def describe(self, description: types.NodeDescription) -> None:
         """Adds this node's volumes and copies to a node description that is about to be sent. Reads files.
 
-        They may have changed since `run` asked for a report. So this method records what it adds, and `run` detects
-        changes against that."""
+        It also remembers what it has added, so that `run` compares later states with what the managers really got."""
         self._reported, contents = self.volume_reports(), self.store.version_reports()
         description.volumes.extend(self._reported)
         description.contents.extend(contents)
@@ -239,7 +238,7 @@ class PrimaryVolumes:
             if each not in self._reported and (volume := self.mirror().find(types.Volume, each.volume_id))
         )
 
-    async def _apply_primary_nodes(self) -> bool:
+    async def _apply_choices_of_primary_nodes(self) -> bool:
         """Updates this node's disk after the managers have chosen a primary node for a volume. Returns False if any
         volume failed.
 
@@ -252,7 +251,7 @@ class PrimaryVolumes:
             primary, name = volume.home, volume.spec.name
             try:
                 if primary.node_id == self.node_id:
-                    if not self._has_current_term(volume, known.get(name)) and self._can_put_into_use(volume):
+                    if not self._has_applied_latest_choice(volume, known.get(name)) and self._can_put_into_use(volume):
                         await put_chosen_files_into_use(store, volume, self.node_id, self.clock)
                 elif primary.node_id and name in known:
                     peer = mirror.peers.get(primary.node_id)
@@ -260,16 +259,22 @@ class PrimaryVolumes:
                     if successor_of(known[name], volume, node_name, store.swarm.epoch()) != known[name].successor:
                         await asyncio.to_thread(mark_as_replaced, store, volume, node_name)
             except (SwarmError, OSError) as error:
-                log.warning("the volume %s cannot be copied yet: %s", name, error)
+                log.warning(
+                    "the volume %s cannot be copied yet, because updating its files on this node failed; retrying: %s",
+                    name,
+                    error,
+                )
                 has_worked = False
         try:
             await rename_moved_namesakes(store, self.clock)
         except (SwarmError, OSError) as error:
-            log.warning("the old files of a moved volume cannot be renamed: %s", error)
+            log.warning(
+                "the old files of a moved volume cannot be renamed to NAME.before-TIME yet; retrying: %s", error
+            )
             return False
         return has_worked
 
-    def _has_current_term(self, volume: types.Volume, about: VolumeMetadata | None) -> bool:
+    def _has_applied_latest_choice(self, volume: types.Volume, about: VolumeMetadata | None) -> bool:
         """Whether the volume's metadata on this node shows the managers' latest choice of its files, so that nothing is
         left to do."""
         return about is not None and about.version.term == term_of(volume, self.store.swarm.epoch())
@@ -331,7 +336,8 @@ class PrimaryVolumes:
     # ---------------------------------------------------------------------------------------------------------- rounds
 
     def volumes_in_use_here(self) -> list[types.Volume]:
-        """The volumes whose primary node is this one, once this node has switched to the files that the managers chose."""
+        """The volumes whose primary node is this one. After a move or failover, a volume counts only once its files are
+        in place."""
         here = [volume for volume in self.mirror().every(types.Volume) if volume.home.node_id == self.node_id]
         own = {about.volume_id: about.generation for about in self.store.metadata_of_own_volumes()} if here else {}
         return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]

@@ -1,4 +1,6 @@
-"""Decides when the managers need a new report of this node's volumes and copies."""
+"""Decides when the managers need a new report of this node's volumes and copies.
+
+A volume's *primary node* is the one that uses it. Other nodes keep *copies*, which each *round* of replication updates."""
 
 from collections.abc import Iterable, Sequence
 
@@ -12,7 +14,7 @@ OVERDUE = 5.0  # seconds by which a copy may be late before its primary node see
 
 
 def without_progress(report: types.Contents) -> types.Contents:
-    """Clears the time and the version's position in the report of a copy, and returns that report.
+    """Clears the time and the write counter (`position`) in the report of a copy, and returns that report.
 
     Each round of replication advances both, and that alone is no reason to send a new report."""
     if report.HasField("contents_at"):
@@ -23,10 +25,10 @@ def without_progress(report: types.Contents) -> types.Contents:
 
 
 def sort_for_truncation(description: types.NodeDescription, declared: Iterable[types.Volume]) -> None:
-    """Sorts the description's lists of volumes by importance, because a description that is too large loses their ends.
+    """Sorts the description's lists of volumes by importance, because they are truncated if the description is too large.
 
-    Moving volumes come first, and replaced contents last. It also sets `left_behind` on the volumes that a move or
-    failover has left here."""
+    Moving volumes come first, and old files that were replaced come last. It also sets `left_behind` on the volumes
+    that a move or failover has left here."""
     moving = {volume.spec.name for volume in declared if volume.home.next_node_id}
     left = {each.name for each in description.contents if is_left_behind(each) and not each.HasField("contents_at")}
     for used in description.used_volumes:

@@ -1,7 +1,7 @@
 """Measures whether this node's disk has room for backups and first copies, so that the managers can warn beforehand.
 
 Counting files takes long. So it counts only if the disk is more than half full, or while a volume awaits a first copy.
-Otherwise nothing is reported. New figures alone are no reason for a report.
+Otherwise nothing is reported. New figures trigger a report only if they could start or end a warning.
 """
 
 import asyncio
@@ -57,6 +57,7 @@ class DiskSpaceReporter:
             took = self.clock.monotonic() - began
 
     async def update(self) -> None:
+        """Measures once, and sends a report if the result could start or end a warning."""
         try:
             self._measured = await _measure_room(self.store, self.subjects())
         except SwarmError, OSError:  # unknown sizes cause no warning
@@ -72,8 +73,8 @@ class DiskSpaceReporter:
 async def _measure_room(store: VolumeStore, subjects: VolumesToMeasure) -> list[VolumeRoom]:
     """Measures the sizes of the volumes, and the disk space that is available for their copies and backups.
 
-    The files of a running backup or transfer are added to the available space, because they go away or become the
-    copy."""
+    The temporary files of a running backup or transfer count as available space, because they will be removed or become
+    the copy."""
     if not any(subjects):
         return []
     await TRASH.until_empty()

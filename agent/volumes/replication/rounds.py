@@ -8,7 +8,7 @@ have changed since. It freezes (pauses) the containers for the end of that. Afte
 * Large files that keep changing bypass rsync. The partial pass sends their changed blocks (`blocks.patches`).
 * Without disk space for a capture, passes are repeated until little is left. Then containers are frozen while rsync reads
   the rest. The same happens if a partial pass does not result in the right files.
-* No freeze begins if the pass before it shows that it would be too long.
+* If the last pass shows that the freeze would take too long, the round fails without freezing.
 """
 
 import asyncio
@@ -75,9 +75,10 @@ async def copy_round(
 
     * `start` names the volume.
     * `quiesce()` is a context in which no container changes the files.
-    * `changing` says that files change even in that context, because it runs a command instead of freezing the
-      containers.
-    * `is_unused` says that no container gets the volume during the whole round. A `start` with `left_at` implies that.
+    * `changing` says that files may change after all, because `quiesce` only runs the user's `before` command in the
+      containers instead of freezing them.
+    * `is_unused` says that no container gets the volume during the whole round. That is also assumed if `start.left_at`
+      is set, which marks the last round before the volume leaves this node.
     * `scratch` makes a directory for a local capture of the last changes.
     * `baseline` tracks the changed blocks of large files. Pass the same one to each round of a volume."""
     passes = _ParallelPasses(targets)
@@ -127,7 +128,7 @@ class _RoundSteps:
         async with self.quiesce():
             await self._sync_and_list_files()
             self.at = self.clock.wall()
-            await self.passes.send(self._start_of_last_pass(), self.source)
+            await self.passes.send(self._start_message_of_last_pass(), self.source)
 
     async def track_large_files(self) -> None:
         """Starts or continues to track the changed blocks of the volume's largest files, so that rsync need not read
@@ -177,7 +178,11 @@ class _RoundSteps:
             self.obstacle = str(error)
         for id_ in targets:
             if isinstance(passes.problems.get(id_), Conflict):
-                log.info("the volume %s is sent again: %s", self.start.volume, passes.problems.pop(id_))
+                log.info(
+                    "rsync checks the whole volume %s again, because sending only its last changes failed: %s",
+                    self.start.volume,
+                    passes.problems.pop(id_),
+                )
         if passes.remaining_targets():
             await self.send_while_running()
 
@@ -193,7 +198,7 @@ class _RoundSteps:
                     await capture.copy_last_changes()
                 await capture.build(directory / "content")
             await passes.send(
-                self._start_of_last_pass(self.moment), directory / "content", partial=True, patches=patches
+                self._start_message_of_last_pass(self.moment), directory / "content", partial=True, patches=patches
             )
         passes.done = set(passes.remaining_targets())
         if passes.done:
@@ -208,7 +213,7 @@ class _RoundSteps:
             passes.problems.update(dict.fromkeys(passes.remaining_targets(), refusal))
             return
         self.at = self.clock.wall()
-        passes.begin(self._start_of_last_pass(), self.source, changing=self.changing)
+        passes.begin(self._start_message_of_last_pass(), self.source, changing=self.changing)
         await passes.wait_until_ready()
         async with self._timed_freeze():
             began = self.clock.monotonic()
@@ -217,7 +222,8 @@ class _RoundSteps:
                     await write_list(self.source, self.settled, passes.listing)
             except TimeoutError as error:
                 raise DeadlineExceeded(
-                    f"the files of the volume {self.start.volume} cannot be listed within {limit:g} s"
+                    f"the files of the volume {self.start.volume} cannot be listed within {limit:g} s; "
+                    "give it a faster disk, or split it into several volumes"
                 ) from error
             passes.start_reading()
             await passes.wait_until_read(limit, spent=self.clock.monotonic() - began)
@@ -238,7 +244,7 @@ class _RoundSteps:
         await write_list(self.source, self.settled, self.passes.listing)
         return synced
 
-    def _start_of_last_pass(self, moment: str = "") -> CopyTransfer.Start:
+    def _start_message_of_last_pass(self, moment: str = "") -> CopyTransfer.Start:
         """Builds the first message of the round's last pass. Its `contents_at` tells the receiver that the copy is then
         complete."""
         last = deepcopy(self.start)
@@ -275,7 +281,8 @@ class _ParallelPasses:
         partial: bool = False,
         patches: BlockPatches | None = None,
     ) -> None:
-        """Runs one whole rsync pass to all waiting targets, without pausing for a freeze of the containers."""
+        """Runs one rsync pass to all remaining targets, from `begin` to `finish`. It does not wait for a freeze of the
+        containers."""
         self.begin(start, source, changing=changing, partial=partial, patches=patches)
         self.start_reading()
         self.confirm_files_valid()
@@ -324,7 +331,8 @@ class _ParallelPasses:
                     del self._running[id_]
                     await cancel_and_wait(task)
                     self.problems[id_] = DeadlineExceeded(
-                        f"{self._targets[id_].name} did not receive the last changes of the volume within {timeout:g} s"
+                        f"{self._targets[id_].name} did not receive the last changes of the volume within {timeout:g} s; "
+                        "check its disk and the network to it"
                     )
 
     async def finish(self) -> None:

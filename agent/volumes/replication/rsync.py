@@ -1,8 +1,8 @@
 """Runs the two ends of rsync. They talk through any stream of bytes.
 
-Each host sets the options of its own end, so no host decides what another one executes. rsync skips files whose size and
-time are the same. It compares whole seconds by default and would miss a second change within one second. So these
-options make it compare nanoseconds.
+Each host sets the options of its own end, so no host decides what another one executes. rsync skips files whose size
+and time are the same. It compares whole seconds by default and would miss a second change within one second. So this
+module makes it compare nanoseconds.
 """
 
 import asyncio

@@ -1,4 +1,5 @@
-"""Runs a round of replication on a volume's primary node, and records its result. `primary` decides when.
+"""Runs a round of replication on the node that uses a volume (its primary node), and records its result. `primary`
+decides when.
 
 A *round* brings a volume's copies on other nodes up to date. This module chooses the nodes that get it, and how the
 volume's containers are kept from writing. The volumes of a *copy set* are copied at one instant, and share a round.
@@ -71,7 +72,8 @@ class RoundSender:
                 progress.holds_back_since = min(progress.holds_back_since, began)
         receivers = {id_ for volume, _ in volumes for id_ in _receiver_ids(volume)}
         members = {
-            each.spec.name: self._part_of_round(each, progress, set_round, receivers) for each, progress in volumes
+            each.spec.name: self._prepare_volume_for_round(each, progress, set_round, receivers)
+            for each, progress in volumes
         }
         made = CopySetRound(set_round, members, self._freezer_for, self.clock, MAX_HOLD_BACK)
         await made.run()
@@ -122,7 +124,7 @@ class RoundSender:
         """Returns a function whose context freezes all containers that use one of these volumes."""
         return lambda: self.freezer.frozen(lambda: sorted({user for name in names for user in self.store.users(name)}))
 
-    def _part_of_round(
+    def _prepare_volume_for_round(
         self, volume: types.Volume, progress: ReplicationState, set_round: str, receivers: set[str]
     ) -> VolumeInSet:
         """Builds the volume's part of a round: its target nodes, and the function that copies it.
@@ -150,7 +152,7 @@ class RoundSender:
 
         It is aborted only if the peer does not answer, and one of these holds:
 
-        * The move is over, or the peer should no longer get a copy.
+        * The move for which the transfer began has ended, or the peer should no longer get a copy.
         * Another receiver does answer. A silent peer must not delay stopped tasks, or the `others` that get the same
           round."""
         current, peers = self.mirror().find(types.Volume, volume.id) or volume, self.mirror().peers

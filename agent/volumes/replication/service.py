@@ -1,4 +1,4 @@
-"""The gRPC service `NodeCopies`: takes copies of volumes from the nodes that use them."""
+"""The gRPC service `NodeCopies`: takes copies of volumes from the nodes that use them (their *primary nodes*)."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing
@@ -29,8 +29,8 @@ from agent.volumes.replication.comparison.receiver import ChecksumResponder
 class NodeCopiesService(NodeCopiesServicer):
     """Receives copies of volumes from their primary nodes.
 
-    `volumes` returns the volumes that the managers assigned to this node. `prepare` is called before each pass,
-    and `arrived` after it."""
+    `volumes` returns the volumes that the managers assigned to this node. `prepare` is called before each run of rsync,
+    and `arrived` whenever a copy may have changed. `compared` answers requests for checksums."""
 
     copies: CopyStore
     node_id: str
@@ -56,6 +56,7 @@ class NodeCopiesService(NodeCopiesServicer):
         self.arrived()
 
     async def Complete(self, request: CompleteCopiesRequest, context: Any) -> CompleteCopiesResponse:
+        """Switches to the new copies of several volumes that were copied at one instant: all of them, or none."""
         for name in request.volumes:
             check_sender(
                 self.volumes(),

@@ -5,8 +5,9 @@ Each volume has its own round of replication (`rounds`), but the rounds wait for
 receivers keep their previous copies meanwhile. Afterwards each receiver switches to all its new copies in one step, or
 to none if one has failed.
 
-A volume with a `before` command is not frozen. Its round ends before the freeze. So a database in it refers to no files
-that are newer than the copies of the other volumes.
+A *freeze* pauses the containers. A volume with a `before` command, which the user has set to prepare it for a copy, is
+not frozen. Its round ends before the freeze of the others. So a database in it never refers to files that the copies of
+the other volumes lack.
 """
 
 import asyncio
@@ -32,8 +33,8 @@ Result = RoundResult | SwarmError | OSError
 
 @dataclass(frozen=True)
 class VolumeInSet:
-    """One of the volumes that are copied at one instant. `copy` replicates it, and takes the freeze that all of them
-    share."""
+    """One of the volumes that are copied at one instant. `copy` replicates it. Its argument is the freeze that all of
+    them share."""
 
     copy: Callable[[Quiesce], Awaitable[RoundResult]]
     targets: Mapping[str, CopyTarget]  # by node id
@@ -106,7 +107,10 @@ class CopySetRound:
     async def _join_shared_freeze(self, name: str) -> AsyncIterator[None]:
         """Runs the block while the containers of all volumes of the set are frozen. Each volume may do that only once."""
         if name in self._ready:
-            raise Unavailable(f"the volume {name} could not be copied at the same instant as the rest of its copy set")
+            raise Unavailable(
+                f"the volume {name} could not be copied at the same instant as the other volumes of its stack; "
+                "it will be retried"
+            )
         self._ready.add(name)
         self._changed.beat()
         try:
@@ -125,7 +129,8 @@ class CopySetRound:
         if not await self._changed.wait_until(lambda: not late_volumes(), self.max_wait):
             self.culprits = late_volumes()
             raise DeadlineExceeded(
-                f"the volume {min(late_volumes())} delayed the volumes that are copied with it by {self.max_wait:g} s"
+                f"the volumes of the stack are copied together, and {min(late_volumes())} was not ready within "
+                f"{self.max_wait:g} s; it will be retried"
             )
         if self._ready:
             async with self._timed_freeze(self._ready):

@@ -28,7 +28,7 @@ NEVER = float("inf")
 
 
 def is_leaving(volume: types.Volume) -> bool:
-    """Whether the volume is in the last step of leaving its primary node: its tasks stop, and one more round follows."""
+    """Whether the volume is in the last step of leaving the node that uses it: its tasks stop, and one more round follows."""
     return volume.home.HasField("leaving_since")
 
 
@@ -71,7 +71,7 @@ class ReplicationState:
     def backoff_ends_at(self, volume: types.Volume) -> float:
         """The monotonic time at which the backoff after a failed round ends. -NEVER if there is no backoff.
 
-        No round begins earlier, even if another volume of the same copy set is due."""
+        No round begins earlier, even if another volume that is copied together with this one is due."""
         if self.began < self.stopped_at or not (self.too_early or self.problem):
             return -NEVER
         if self.too_early:
@@ -87,5 +87,6 @@ class ReplicationState:
     def shortest_interval(self) -> float:
         """The shortest interval between rounds, in seconds, that the volume has recently achieved.
 
-        It is 0 unless each of the last JUDGED_ROUNDS rounds took longer than EXPENSIVE_ROUND."""
+        It is only known for a slow volume, whose last JUDGED_ROUNDS rounds all took longer than EXPENSIVE_ROUND.
+        Otherwise it is 0."""
         return min(self.cycles) if len(self.cycles) == JUDGED_ROUNDS else 0.0

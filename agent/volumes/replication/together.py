@@ -1,7 +1,8 @@
 """Takes volume snapshots for a clone or a backup at the same instant as other nodes do.
 
-The node waits for the leader twice. It freezes its containers only when all nodes have copied most files, and thaws them only
-when all nodes have frozen theirs. So there is an instant at which all are frozen, and each volume snapshot shows it.
+The leader of the managers coordinates this, and the node waits for it twice. It freezes (pauses) its containers only
+when all nodes have copied most files, and thaws them only when all nodes have frozen theirs. So there is an instant at
+which all are frozen, and each volume snapshot shows it.
 """
 
 import asyncio
@@ -30,7 +31,10 @@ async def capture_with_other_nodes[T](
             async with asyncio.timeout(timeout):
                 await anext(signals)
         except TimeoutError, StopAsyncIteration:
-            raise Unavailable("the other nodes did not freeze their containers in time") from None
+            raise Unavailable(
+                "the volumes cannot be copied at one instant, because the other nodes did not pause their containers "
+                "in time; try again"
+            ) from None
 
     @asynccontextmanager
     async def frozen_with_others(users: Callable[[], Iterable[str]]) -> AsyncIterator[None]:

@@ -52,7 +52,7 @@ class Connect(Protocol):
     def __call__(self, *, patient: bool = False) -> grpc.aio.Channel: ...
 
 
-async def _no_reason() -> str:
+async def _no_reason_to_abort() -> str:
     return ""
 
 
@@ -64,7 +64,7 @@ class CopyTarget:
     connect: Connect
     pace: Callable[[int], Awaitable[None]] | None = None  # awaited with the size of each chunk, unless containers wait
     stall_timeout: float = STALL_TIMEOUT
-    why_not_wait: Callable[[], Awaitable[str]] = _no_reason  # "" if a quiet pass should continue
+    why_not_wait: Callable[[], Awaitable[str]] = _no_reason_to_abort  # "" if a quiet pass should continue
 
 
 @dataclass
@@ -92,7 +92,8 @@ async def send(
 ) -> int:
     """Sends the differences between `source` and the copy of another node. Returns how many bytes that took.
 
-    Returns when the other node has everything on its disk. `changing`: files may change meanwhile. Raises SwarmError."""
+    It returns when the other node has everything on its disk. `changing` says that files may change meanwhile. Raises
+    SwarmError."""
     try:
         async with (
             target.connect(patient=True) as channel,
@@ -212,7 +213,9 @@ async def _run_sending_rsync(
             await asyncio.wait([responses, sending], return_when=asyncio.FIRST_COMPLETED)
             if responses.done() or (size := await sending) is None:
                 await responses
-                raise Unavailable(f"{target.name} ended the copy early")
+                raise Unavailable(
+                    f"{target.name} ended the copy early, without giving a reason; see the log of swarmd there"
+                )
             try:
                 steps.missed_files = (
                     await end.wait(_accepted_exit_codes(start) if changing else ()) == rsync.FILES_FAILED
@@ -287,7 +290,7 @@ def _decompress_message(message: CopyTransfer) -> bytes:
     try:
         return message.data or zlib.decompressobj().decompress(message.packed, 2 * rsync.CHUNK_BYTES)
     except zlib.error as error:
-        raise InvalidArgument(f"a chunk of the copy is damaged: {error}") from error
+        raise InvalidArgument(f"data was damaged in transfer, so the copy was not updated: {error}") from error
 
 
 async def _forward_responses(call: _WatchedCall, end: rsync.RsyncProcess, peer: str) -> None:
@@ -410,8 +413,8 @@ class _ListAndPatchReader:
 
 
 class _RsyncFeeder:
-    """Passes the sender's bytes on to the receiving rsync. It kills rsync before that uses the space that is reserved
-    on the disk."""
+    """Passes the sender's bytes on to the receiving rsync. It kills rsync when the disk is nearly full, so that space
+    is left for the containers."""
 
     def __init__(self, end: rsync.RsyncProcess, free_space: Callable[[], Awaitable[float]]) -> None:
         self.problem: SwarmError | None = None  # why rsync was killed

@@ -1,6 +1,6 @@
 """Compares the checksums of copies with those of their volumes, so that damage is found whatever caused it.
 
-`sender` runs on the volume's primary node, and `receiver` on the node with the copy. `leftovers` compares the old
-contents that a move or failover has left behind. `schedule` runs one comparison at a time. None of them trusts a file's
-mtime, a file list or the kernel's trace of writes as proof that a file is right.
+`sender` runs on the node that uses the volume (its primary node), and `receiver` on the node with the copy. `leftovers`
+compares the old contents that a move or failover has left behind. `schedule` runs one comparison at a time. None of
+them trusts a file's mtime, a file list or the kernel's trace of writes as proof that a file is right.
 """

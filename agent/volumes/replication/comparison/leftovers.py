@@ -1,8 +1,8 @@
 """Compares the old files of a volume, which a move or failover left on this node, with the files that replaced them.
 
-The versions show that the new files have all writes of the old ones, but not that their bytes are intact. So each file
-that has the same mtime in both must also have the same bytes. Only then are the old files reported as redundant, or
-removed.
+The volume's version history shows that the new files have all writes of the old ones, but not that their bytes are
+intact. So each file that has the same mtime in both must also have the same bytes. Only then are the old files reported
+as redundant, or removed.
 """
 
 import logging
@@ -46,7 +46,11 @@ class OldFilesComparison:
             if differing is not None:
                 path = os.fsdecode(differing.path)
                 log.warning(
-                    "the old files in %s are kept, because %r differs in the volume %s", self.old, path, self.volume
+                    "the old files in %s are kept, because %r has the same mtime but other contents in the volume %s; "
+                    "one of the two may be damaged, so compare them before you remove the old files",
+                    self.old,
+                    path,
+                    self.volume,
                 )
                 break
             self._position = batch[-1]

@@ -1,5 +1,6 @@
-"""Runs on the node that keeps a copy, while the volume's primary node compares their checksums. It reads the copy's
-checksums, stores the comparison's progress, and prepares the repair of files that differ.
+"""Runs on the node that keeps a copy, while the node that uses the volume (its *primary node*) compares the checksums
+of the volume and the copy. This module reads the copy's checksums, stores the comparison's progress, and prepares the
+repair of files that differ.
 
 A repair overwrites the copy with the files of the primary node, but the damage may be on that node's disk. So before a
 repair, the copy's versions of the differing files become a volume `NAME.before-TIME`, which only users remove. That
@@ -53,9 +54,12 @@ class ChecksumResponder:
         Replication may change the copy meanwhile, and cause a false mismatch. That does no harm, because the primary node
         checks each mismatch again while replication pauses."""
         pieces = [Piece(each.path, each.offset) for each in request.pieces]
-        _check_paths(piece.path for piece in pieces)
+        _check_paths_inside_volume(piece.path for piece in pieces)
         if len(pieces) > MAX_PIECES or any(piece.offset % PIECE_BYTES or piece.offset >> 62 for piece in pieces):
-            raise InvalidArgument(f"ask for at most {MAX_PIECES} pieces, each at a multiple of {PIECE_BYTES} bytes")
+            raise InvalidArgument(
+                f"the request for checksums is invalid, which is a bug: it may name at most {MAX_PIECES} pieces, "
+                f"each at a multiple of {PIECE_BYTES} bytes"
+            )
         async with self._reading:
             tree = self._require_file_trees(request.volume)[0]
             try:
@@ -66,7 +70,7 @@ class ChecksumResponder:
 
     async def update(self, request: UpdateComparisonRequest) -> ComparisonRecord:
         """Stores the primary node's record of a comparison, and prepares the repairs that it asks for. Do not cancel it."""
-        _check_paths((*request.set_aside, *request.send_again))
+        _check_paths_inside_volume((*request.set_aside, *request.send_again))
         copies, name, record = self.store.copies, request.volume, request.record
         record.DiscardUnknownFields()
         result = record.result
@@ -100,7 +104,10 @@ class ChecksumResponder:
                         self.store.keep_as_volume, aside, content, {DIFFERING_LABEL: "true"}
                     )
                     log.warning(
-                        "the copy of the volume %s differed; its versions of those files are in %s", name, aside
+                        "some files of this node's copy differ from the volume %s and will be overwritten; "
+                        "in case the volume has the damaged ones, they were saved in the volume %s",
+                        name,
+                        aside,
                     )
         if request.drop_spares:
             await self.store.copies.drop_spares(name)
@@ -115,7 +122,7 @@ class ChecksumResponder:
         raise Unavailable(f"this node has no copy of the volume {volume} yet")
 
 
-def _check_paths(paths: Iterable[bytes]) -> None:
+def _check_paths_inside_volume(paths: Iterable[bytes]) -> None:
     for path in paths:
         if not is_inside(path):
             raise InvalidArgument(f"{path[:80]!r} is not a path inside a volume")

@@ -1,7 +1,8 @@
 """Schedules this node's *comparisons*, one at a time. Each checks a copy of a volume against the volume, by checksums.
 
-A *round* of replication updates the copies, so mismatches are checked again after the next one. A *leftover* is the old
-files of a volume that a move or failover left on this node; those are compared with the files that replaced them.
+The node that uses a volume, its *primary node*, runs them. A copy lags until the next *round* of replication updates
+it, so mismatches are checked again after that round. A *leftover* is the old files of a volume that a move or failover
+left on this node; those are compared with the files that replaced them.
 
 A comparison pauses between its batches, so the containers have the disk nine tenths of the time. If a move waits for a
 comparison, that one is *urgent*: it runs first and does not pause.
@@ -160,8 +161,8 @@ class ComparisonScheduler:
     async def schedule_leftovers(self) -> None:
         """Schedules a checksum comparison for the old files of each volume that a move or failover has left on this node.
 
-        They are compared once with the files that replaced them, and again if they change or if this node's copy of the
-        volume was verified again. Call this regularly."""
+        They are compared once with the files that replaced them. That is repeated if the old files change, or if this
+        node's copy has passed another comparison with the volume. Call this regularly."""
         store = self.store
         wanted = {aside: (name, store.path(name), self._remove_duplicate) for aside, name in store.duplicates.items()}
         states: dict[str, object] = dict.fromkeys(wanted)
@@ -250,9 +251,9 @@ class ComparisonScheduler:
             yield
         except (SwarmError, OSError, RuntimeError) as error:  # the last if the host has no thread left
             raise_if_cancelled()
-            problem = f"it cannot be compared: {str(error) or 'the disk hangs'}"
+            problem = f"its checksums cannot be compared: {str(error) or 'the disk hangs'}"
             if job not in self._failures or self._failures[job].problem != problem:
-                log.warning("the volume %s: %s", job.volume, problem)
+                log.warning("the check of the volume %s for damage will be retried, because %s", job.volume, problem)
             self._failures[job] = _Failure(problem, self.clock.monotonic() + RETRY_DELAY)
         else:
             self._failures.pop(job, None)

@@ -1,4 +1,4 @@
-"""Compares the checksums of a volume with those of one copy on another node. Runs on the volume's primary node.
+"""Compares the checksums of a volume with those of one copy on another node. Runs on the node that uses the volume.
 
 Files are compared in *pieces* of 64 KiB. A *round* of replication updates the copy, and briefly freezes the containers.
 
@@ -119,7 +119,8 @@ class ChecksumComparison:
         self._freezes = 0  # in this round
 
     def set_moving(self, *, is_moving: bool) -> None:
-        """Notes whether the volume is moving. A move needs a comparison of its own, at full speed."""
+        """Records whether the volume is moving to the node with this copy. A move starts a new comparison, which runs
+        without pauses."""
         self._is_wanted |= is_moving and not self.is_urgent
         self.is_urgent = is_moving
 
@@ -207,6 +208,7 @@ class ChecksumComparison:
     # ---------------------------------------------------------------------------------------------------------- rounds
 
     def before_round(self) -> None:
+        """Forgets the checksums that were read during the freeze of the previous round."""
         self._frozen, self._freezes = {}, 0
 
     @asynccontextmanager
@@ -217,14 +219,14 @@ class ChecksumComparison:
         the replication."""
         self._frozen, self._freezes = {}, self._freezes + 1
         is_only = self._freezes == 1  # or it is not known which freeze the copy shows
-        first = await self._read_within_time_limit(
+        first = await self._checksums_within_time_limit(
             [piece for piece, each in self._suspects.items() if each.is_busy and is_only]
         )
         yield
-        last = await self._read_within_time_limit(list(first))
+        last = await self._checksums_within_time_limit(list(first))
         self._frozen = {piece: (first[piece], checksum) for piece, checksum in last.items()}
 
-    async def _read_within_time_limit(self, pieces: Sequence[Piece]) -> dict[Piece, bytes]:
+    async def _checksums_within_time_limit(self, pieces: Sequence[Piece]) -> dict[Piece, bytes]:
         def checksums() -> dict[Piece, bytes]:
             found, deadline = {}, self.clock.monotonic() + FROZEN_READ
             for piece in pieces:
@@ -262,7 +264,8 @@ class ChecksumComparison:
             self._suspects, self._wrong, self._awaits_rsync = suspects, known, bool(request.send_again)
         if unrepaired := wrong.difference(new):
             raise InternalError(
-                f"{_printable_path(min(unrepaired))!r} still differs on {self.target.name} after it was sent again"
+                f"the file {_printable_path(min(unrepaired))!r} still differs on {self.target.name} after it was sent again; "
+                "check the disks of both nodes"
             )
 
     async def _recheck_suspects(
@@ -283,6 +286,7 @@ class ChecksumComparison:
         return left
 
     def _record_with_differences(self, new: Sequence[bytes], differing: int) -> ComparisonRecord:
+        """A copy of `record` that counts the `new` wrong files. `differing` is how many files are wrong now in total."""
         record = deepcopy(self.record)
         result = record.result
         result.differing = differing
@@ -292,7 +296,7 @@ class ChecksumComparison:
             result.found, result.example = result.found + len(new), _printable_path(new[0])
             result.found_at.CopyFrom(timestamp(self.clock.wall()))
             log.warning(
-                "the copy of the volume %s on %s differs in %d files, such as %r",
+                "the copy of the volume %s on %s differs in %d files, such as %r; they will be sent again",
                 *(self.volume, self.target.name, len(new), result.example),
             )
         return record
@@ -316,12 +320,15 @@ class ChecksumComparison:
         request.pieces.extend(FilePiece(path=path, offset=offset) for path, offset in pieces)
         checksums: Sequence[bytes] = (await stub.Checksum(request, timeout=2 * READ_TIMEOUT)).checksums
         if len(checksums) != len(pieces):
-            raise InternalError(f"{self.target.name} sent {len(checksums)} checksums instead of {len(pieces)}")
+            raise InternalError(
+                f"{self.target.name} sent {len(checksums)} checksums instead of {len(pieces)}, which is a bug"
+            )
         return checksums
 
     async def _save_record(
         self, stub: NodeCopiesAsyncStub, record: ComparisonRecord, request: UpdateComparisonRequest
     ) -> None:
+        """Sends `record` to the node with the copy, which stores it and prepares the repairs in `request`."""
         request.volume, request.generation = self.volume, self.generation
         request.record.CopyFrom(record)
         self.record = await stub.UpdateComparison(request, timeout=2 * READ_TIMEOUT)

@@ -41,7 +41,7 @@ def test_of_two_writes_with_one_end_either_may_complete_first() -> None:
 
 def test_a_device_that_reports_no_completions_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bios, "MAX_RUNNING", 1)
-    with pytest.raises(OSError, match="have not completed"):
+    with pytest.raises(OSError, match="too many to track"):
         RunningWriteTracker(reports_parts=True).record_events([(0, 8), (8, 16)], [])
 
 

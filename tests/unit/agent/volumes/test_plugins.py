@@ -137,8 +137,8 @@ async def test_a_hanging_mount_delays_no_other_volume_and_the_next_agent_undoes_
 @pytest.mark.parametrize(
     ("method", "answer", "problem"),
     [
-        ("Activate", {"Implements": ["NetworkDriver"]}, "provides no volumes, but .'NetworkDriver'"),
-        ("Activate", "nonsense", "provides no volumes"),
+        ("Activate", {"Implements": ["NetworkDriver"]}, "is not a volume plugin: it implements .'NetworkDriver'"),
+        ("Activate", "nonsense", "is not a volume plugin"),
         ("Create", {"Err": "wrong:\tsesame\n\x1b\ud800"}, r"refused Create: wrong: \*+ "),
         ("Create", b'{"Err": "cut o', "answered Create with invalid JSON"),
         ("Mount", {"Err": ""}, "mount point '', which"),

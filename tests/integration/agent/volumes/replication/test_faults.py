@@ -188,8 +188,8 @@ BROKEN = Mock(side_effect=OSError(errno.EIO, "Input/output error"))
 FAULTS = {  # a pattern of the error → what is replaced
     "^node n2: .*/data cannot be written": [("agent.volumes.blocks.spares.SpareFiles.remove_unneeded", BROKEN)],
     "^node n2: .*/data cannot be written: .*Input/output": [(copies, "exchange", BROKEN)],
-    "^node n2: the list of a volume's files is damaged": [(file_lists, "compress_list", lambda _: [b"noise"])],
-    "^node n2: a chunk of the copy is damaged": [
+    "^node n2: the list of a volume's files was damaged": [(file_lists, "compress_list", lambda _: [b"noise"])],
+    "^node n2: data was damaged in transfer": [
         (transfer, "_compress_if_sparse", lambda _: CopyTransfer(packed=b"noise"))
     ],
     "^node n2: the program `rsync` is not installed": [(rsync, "start_helper", without_rsync("--server"))],
@@ -247,7 +247,7 @@ async def test_a_copy_is_complete_even_if_the_earlier_one_cannot_be_kept(
     (copying.copied.parents[1] / "earlier").touch()
     await copying.send(at=NOW + 1)
     assert copying.copies.metadata("data").contents_at == timestamp(NOW + 1)
-    assert "no earlier copy of the volume data was kept" in caplog.text
+    assert "the previous one could not be kept for restores" in caplog.text
     assert not (copying.copied.parents[1] / "incoming").exists()
 
 
@@ -284,7 +284,7 @@ async def test_containers_do_not_stay_frozen_for_a_slow_node(copying: Copying) -
 
     start, limits = CopyTransfer.Start(volume="data", generation=1), replace(copying.limits, max_frozen=600)
     made = await copy_round(start, copying.source, {"n2": copying.target()}, frozen, clock, limits=limits)
-    assert str(made.problems["n2"]) == "node n2 did not receive the last changes of the volume within 600 s"
+    assert str(made.problems["n2"]).startswith("node n2 did not receive the last changes of the volume within 600 s")
     assert not copying.copies.all_metadata()
     await copying.send()
 

@@ -90,7 +90,7 @@ async def test_a_copy_that_was_set_aside_on_a_full_disk_no_longer_counts(
 async def test_a_copy_does_not_become_the_volume_during_a_pass(node: Node) -> None:
     node.receive("copy")
     async with node.store.copies.locked("data"):
-        with pytest.raises(Unavailable, match="an earlier copy of the volume data is still in progress"):
+        with pytest.raises(Unavailable, match="copy of the volume data is busy with another operation"):
             await node.activate(volume(2, contents_at=COPIED_AT))
     assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
 

@@ -24,7 +24,7 @@ from tests.support.volumes.copying import AUTHORITY
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
-KEPT = "are kept, because 'note' differs in the volume data"
+KEPT = "are kept, because 'note' has the same mtime but other contents in the volume data"
 TABLE = os.urandom(5 * PIECE_BYTES)
 
 
