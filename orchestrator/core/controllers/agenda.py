@@ -1,8 +1,8 @@
-"""Tracks which slots of a service the next round must reconcile, so a round's cost depends on what changed.
+"""Tracks which slots of a service the next round of the control loop must reconcile, so that it can skip the others.
 
 A slot is *idle* if no controller has anything to do or to wait for there. Rounds only count the idle slots. A slot wakes
-when one of its tasks or their nodes changes, or when a rolling update reaches it. All other slots with wanted or stopping
-tasks are *open*, and each round of the service reconciles them.
+when one of its tasks or their nodes changes, or when a rolling update reaches it. All other slots whose tasks should run or
+are stopping are *open*, and each round of the service reconciles them.
 
 If the service itself changes, it gets a new agenda, whose first round looks at all slots. The simulations check that every
 round decides the same as one with a new agenda.
@@ -74,7 +74,7 @@ class Agenda:
         return keys
 
     def reopen_slots(self, slots: Iterable[Slot]) -> None:
-        """Finishes a round that did not reconcile these slots, so that the next round does."""
+        """Makes the next round reconcile these slots. Call it instead of `finish_round` if this round left them undone."""
         self._open.update(slot.key for slot in slots)
 
     def finish_round(self, view: ServiceView, slots: Iterable[Slot], limiter: HandoverLimiter) -> None:

@@ -1,6 +1,6 @@
 """Passes or fails updates and canaries by their stack's alerts that have `fails_release` (the *release conditions*).
 
-Pure. `manager.alert_judge` queries Prometheus and calls this module.
+Pure. *The change* is the update or canary. `manager.alert_judge` queries Prometheus and calls this module.
 
 1. An alert is ignored if it was firing when the change began, or if its expression was true then. So it never rolls
    back a repair. But the alert does apply to a retry of the version that set it off, if that version has never been
@@ -78,7 +78,7 @@ def judge_by_alerts(
     counts_from = max(min(times), recovered, change_started_at(service))
     attempts = _tasks_of_earlier_attempts(snapshot, service)
     judging = [each for each in evidence if not _why_alert_is_ignored(each, attempts)]
-    for each in judging if _may_have_caused_alert(snapshot, service) else ():
+    for each in judging if _may_blame_change_for_alert(snapshot, service) else ():
         counted = {at: holds for at, holds in each.lately.items() if at >= counts_from}
         if alert_firing_since(counted, each.condition.duration) is not None:
             summary = each.condition.alert.summary
@@ -88,7 +88,7 @@ def judge_by_alerts(
     reasons = [
         f"{each.condition} {why}" for each in evidence if (why := _why_alert_is_ignored(each, attempts) or each.problem)
     ]
-    if judging and not _have_alerts_stayed_quiet(judging, max(*times, counts_from)):
+    if judging and not _are_alerts_watched_long_enough_and_false(judging, max(*times, counts_from)):
         if (is_unscraped := max(times) == inf) and now < replaced_at + FIGURES_TIMEOUT:
             return None
         if not is_unscraped and now < latest_end_of_alert_watch(service, [each.condition for each in judging]):
@@ -121,7 +121,7 @@ def _second_scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[
 
 
 def _tasks_of_earlier_attempts(snapshot: Snapshot, service: Service) -> list[Task]:
-    """The tasks of earlier attempts to deploy the same task spec, except revisions that were deployed successfully."""
+    """The tasks of earlier attempts to deploy the same task spec. Revisions that were deployed successfully are left out."""
     wanted = snapshot.revisions[service.canary.revision_id or service.revision_id].spec.task
     revisions = (
         each
@@ -154,7 +154,7 @@ def _why_alert_is_ignored(evidence: AlertHistory, attempts: Sequence[Task]) -> s
     return "" if has_seen_start and ran_then else "was active before the change"
 
 
-def _have_alerts_stayed_quiet(judging: Sequence[AlertHistory], since: float) -> bool:
+def _are_alerts_watched_long_enough_and_false(judging: Sequence[AlertHistory], since: float) -> bool:
     """Whether each alert has been observed for its whole duration after `since`, and its expression is false now."""
     return all(
         max(each.lately, default=0.0) > since + each.condition.duration and not is_expression_true(each.lately)
@@ -162,7 +162,7 @@ def _have_alerts_stayed_quiet(judging: Sequence[AlertHistory], since: float) -> 
     )
 
 
-def _may_have_caused_alert(snapshot: Snapshot, service: Service) -> bool:
+def _may_blame_change_for_alert(snapshot: Snapshot, service: Service) -> bool:
     """Whether a firing alert of the stack may fail this service's change.
 
     A database may be unable to roll back, so it is blamed only if all changing services are databases."""
@@ -175,6 +175,7 @@ def _may_have_caused_alert(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _awaits_alerts_or_has_failed(snapshot: Snapshot, other: Service, service: Service) -> bool:
+    """Whether alerts are judging or have failed the change of `other`, or it began no earlier than this one and has failed."""
     has_failed = bool(other.update_status.reason) and seconds_of(other.update_status.started_at) >= change_started_at(
         service
     )

@@ -1,7 +1,7 @@
 """Tracks what the next round of the control loop must look at, so that a round's cost depends on what has changed.
 
 To *touch* a service, slot, node or volume is to mark it for the next round. `ChangeRecorder` decides what each change
-in the store touches. `core` then works off the `Backlog`.
+in the store touches. `ControlCore` then does the work in the `Backlog`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -76,7 +76,7 @@ class Backlog:
         return earliest([*self.service_wakes.values(), *self.node_wakes.values(), *steps])
 
     def touch_all(self, snapshot: Snapshot) -> None:
-        """Makes the next round look at all services and nodes, and run every step that it may otherwise skip."""
+        """Makes the next round look at all services and nodes, and at networks, volumes, secrets and all else."""
         self.services.update(snapshot.services.ids(), snapshot.tasks.service_ids())
         self.nodes.update(snapshot.nodes.ids(), snapshot.tasks.node_ids())
         self.networks = self.versions = self.attachments = self.team_limits = self.discards = True
@@ -144,7 +144,7 @@ class ChangeRecorder:
             case Node():
                 self._record_node_change(change)
             case Cluster() | Team():
-                self.affects_everything |= _shared_settings(change.old) != _shared_settings(change.new)
+                self.affects_everything |= _swarm_or_team_spec(change.old) != _swarm_or_team_spec(change.new)
 
     def _record_task_change(self, change: ObjectChange, task: Task) -> None:
         backlog = self.backlog
@@ -154,7 +154,7 @@ class ChangeRecorder:
             backlog.discards |= any(each.name or each.set_aside_name for each in task.status.anonymous_volumes)
         elif task.status.state == TASK_STATE_ASSIGNED:
             backlog.discards |= any(each.taken_by for each in task.inherited)
-        if _has_task_only_started(self.snapshot, change):
+        if _is_routine_task_start(self.snapshot, change):
             backlog.services.add(task.service_id)
         else:
             backlog.touch_slot(task.service_id, slot_key(task))
@@ -185,9 +185,9 @@ class ChangeRecorder:
             self.volume_primaries.settled_volumes.clear()
             self.backlog.volumes_at = 0.0
         if reports := _volume_reports(change.old) ^ _volume_reports(change.new):
-            self._touch_reported_volumes({name for name, *_ in reports})
+            self._touch_volumes_with_new_reports({name for name, *_ in reports})
 
-    def _touch_reported_volumes(self, names: Iterable[str]) -> None:
+    def _touch_volumes_with_new_reports(self, names: Iterable[str]) -> None:
         """Makes the next round look at the volumes about which a node has reported something new.
 
         If two nodes may now have conflicting files of a volume, the round also looks at the services that mount it."""
@@ -224,7 +224,7 @@ def quorum_service_ids(snapshot: Snapshot, service: object) -> list[str]:
     return [each.id for each in snapshot.services.in_quorum(quorum)] if quorum else []
 
 
-def _has_task_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
+def _is_routine_task_start(snapshot: Snapshot, change: ObjectChange) -> bool:
     """Whether a task that is alone in its slot has merely begun to serve, while its service has no update.
 
     The next round can then skip the slot, and the scheduler need not count the node again. In a large deployment, every
@@ -261,7 +261,8 @@ def _requested_attachments(obj: object) -> Sequence[AttachmentRequest]:
 def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
     """A node's reports about its volumes.
 
-    Each entry has the volume's name, the serialized report, and whether `Node.given` lists the volume."""
+    Each entry has the volume's name, the serialized report, and whether the managers have assigned that volume to the node
+    (`Node.given`)."""
     if not isinstance(obj, Node):
         return set()
     description, given = obj.description, set(obj.given.names)
@@ -274,8 +275,8 @@ def _ids_of_mounting_services(snapshot: Snapshot, volume: str) -> Iterable[str]:
     return [service.id for service in services_that_may_use(snapshot, volume)]
 
 
-def _shared_settings(obj: object) -> ClusterSpec | TeamSpec | None:
-    """Settings that concern many services, for example the task history limit or the constraints of a team."""
+def _swarm_or_team_spec(obj: object) -> ClusterSpec | TeamSpec | None:
+    """The spec of the swarm or of a team, whose settings concern many services. None for any other object."""
     return obj.spec if isinstance(obj, Cluster | Team) else None
 
 

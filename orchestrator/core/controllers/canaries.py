@@ -85,12 +85,12 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
     decisions = [reconcile_slot(view, slot, limiter) for slot in stay]
     changes += [change for decision in decisions for change in decision.changes]
     if len(stay) == wanted and all(is_serving(slot.newest) for slot in stay):
-        decisions.append(watched := _await_alert_verdict(own))
+        decisions.append(watched := _advance_wait_for_alert_verdict(own))
         changes += watched.changes
     return Decision(tuple(changes), earliest([decision.wake_at for decision in decisions]))
 
 
-def _await_alert_verdict(view: ServiceView) -> Decision:
+def _advance_wait_for_alert_verdict(view: ServiceView) -> Decision:
     """Begins or continues the wait until the stack's alerts pass or fail the canary. All its tasks must be serving."""
     changed = copy_of(view.service)
     deadline = advance_alert_watch(view.snapshot, changed, view.now)

@@ -1,8 +1,9 @@
 """Decides each round of the control loop. It does no I/O and reads no clock, so a simulation can drive it too.
 
 A round looks at all services and nodes that changed since the last round. It runs the controllers, then the allocator, then
-the scheduler. Each works on the state that the previous one would lead to (`Snapshot.with_changes`). So a single transaction
-can create a service's first tasks, give them addresses and assign them to nodes.
+the scheduler. The allocator gives out addresses and ports. Each of these *steps* works on the state that the previous one
+would lead to (`Snapshot.with_changes`). So a single transaction can create a service's first tasks, give them addresses and
+assign them to nodes.
 
 The core remembers what has changed, and when to look at each service again (`backlog`). So it must be
 notified of every change (`touch`) before it decides on a snapshot that contains it.
@@ -86,7 +87,9 @@ class ControlCore:
     _last_round: tuple[set[str], set[str], bool, bool] = field(default_factory=lambda: (set(), set(), False, False))
 
     def drop_caches(self) -> None:
-        """Drops the caches of nodes, idle slots and settled volumes. The next round decides the same, only more slowly."""
+        """Forgets the cached node loads, and which slots and volumes need no work.
+
+        Later rounds decide the same, only more slowly."""
         self.node_cache, self.backlog.agendas = scheduler.NodeCache(self.node_cache.small), {}
         self.volume_primaries.settled_volumes.clear()
 
@@ -137,9 +140,9 @@ class ControlCore:
         fails, call `repeat_last_round`."""
         if renewed := self._update_team_limits(snapshot):  # alone, because the other steps change the same tasks
             return Decision(renewed, now)
-        services = self._with_pods_and_quorums(snapshot, self.backlog.due_service_ids(now))
+        services = self._with_pod_and_quorum_members(snapshot, self.backlog.due_service_ids(now))
         if dependent := {waiting for waiting, awaited in self._dependent.items() if awaited in services}:
-            services |= self._with_pods_and_quorums(snapshot, dependent)
+            services |= self._with_pod_and_quorum_members(snapshot, dependent)
         nodes = self.backlog.due_node_ids(now)
         networks, versions = self.backlog.networks, self.backlog.versions
         self._last_round = (services | self._waiting, nodes, networks, versions)
@@ -149,10 +152,11 @@ class ControlCore:
         if moved:
             snapshot, effects = apply_changes(snapshot, moved, None)
             self.touch(snapshot, effects)
-            services |= self._with_pods_and_quorums(snapshot, self.backlog.services)
+            services |= self._with_pod_and_quorum_members(snapshot, self.backlog.services)
         snapshot, discarded = _apply_guarded_changes(
             snapshot,
-            self._discard_volumes(snapshot, now) | self._record_directories_of_removed_services(snapshot, services),
+            self._discard_anonymous_volumes(snapshot, now)
+            | self._record_directories_of_removed_services(snapshot, services),
         )
         parts = {**self._maintain_mesh(snapshot, now), **self._run_controllers(snapshot, services, nodes, now)}
         provisional, controlled = _apply_guarded_changes(snapshot, parts | self._reap_secrets_and_configs(snapshot))
@@ -218,7 +222,7 @@ class ControlCore:
             return self.task_leases.step(snapshot, now, steady)
         return ()
 
-    def _discard_volumes(self, snapshot: Snapshot, now: float) -> _ChangesByGuard:
+    def _discard_anonymous_volumes(self, snapshot: Snapshot, now: float) -> _ChangesByGuard:
         parts: _ChangesByGuard = {}
         if self.backlog.discards:
             with (guard := self.faults.guard(VOLUMES_STEP)):
@@ -226,7 +230,7 @@ class ControlCore:
         return parts
 
     def _record_directories_of_removed_services(self, snapshot: Snapshot, services: Iterable[str]) -> _ChangesByGuard:
-        """Records the host directories of removed services, so that the services that replace them find those nodes."""
+        """Records the host directories of removed services, so that their replacements start on the same nodes."""
         parts: _ChangesByGuard = {}
         with (guard := self.faults.guard("the tracking of bind mounts")):
             parts[guard] = list(record_directories_of_removed_services(snapshot, services))
@@ -268,8 +272,10 @@ class ControlCore:
                     self._waiting.add(service_id)
         return snapshot, changes, [each.object for each in updates if isinstance(each.object, Task)]
 
-    def _with_pods_and_quorums(self, snapshot: Snapshot, services: set[str]) -> set[str]:
-        """These service ids, plus those of all services in the same pod or quorum."""
+    def _with_pod_and_quorum_members(self, snapshot: Snapshot, services: set[str]) -> set[str]:
+        """These service ids, plus those of all services in the same pod or quorum.
+
+        A pod is a service and its sidecars. A quorum is a group of tasks that needs a majority to work, as in etcd."""
         services = self._with_pod_members(snapshot, services)
         peers = {peer for id_ in services for peer in quorum_service_ids(snapshot, snapshot.services.get(id_))}
         return services if peers <= services else self._with_pod_members(snapshot, services | peers)
@@ -324,13 +330,17 @@ class ControlCore:
                 self.backlog.services.add(service_id)  # it may lack replicas, and no event would trigger another round
             with (guard := self.faults.guard(STEP, kinds.SERVICE, service_id)):
                 has_peers = len(quorum_service_ids(snapshot, snapshot.services.get(service_id))) > 1
-                parts[guard] = self._control_service(of_members if has_peers else snapshot, service_id, now, room)
+                parts[guard] = self._reconcile_or_reap_service(
+                    of_members if has_peers else snapshot, service_id, now, room
+                )
                 if has_peers and parts[guard]:
                     of_members = of_members.with_changes(parts[guard])
                 room = max(0, room - sum(isinstance(change, Create) for change in parts[guard]))
         return parts
 
-    def _control_service(self, snapshot: Snapshot, service_id: str, now: float, room: int) -> Sequence[Change]:
+    def _reconcile_or_reap_service(
+        self, snapshot: Snapshot, service_id: str, now: float, room: int
+    ) -> Sequence[Change]:
         agenda, service = self.backlog.agendas.pop(service_id, None) or Agenda(), snapshot.services.get(service_id)
         if service is None or service.removing:  # this reads no spec, so a service whose spec raises can be removed
             decision = reap_service(snapshot, service_id, agenda.begin_round(snapshot, service_id))
@@ -340,7 +350,7 @@ class ControlCore:
                 snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget, room=room
             )
         _set_wake_time(self.backlog.service_wakes, service_id, decision.wake_at)
-        if service is not None and (service.removing or self._skips_idle_slots(service)):
+        if service is not None and (service.removing or self._may_skip_idle_slots(service)):
             self.backlog.agendas[service_id] = agenda
         self._dependent.pop(service_id, None)
         if service is not None and (awaited := awaited_dependency(snapshot, service, now)):
@@ -356,10 +366,11 @@ class ControlCore:
             return service is not None and current_replicas(service) > MAX_ADDED
         return False
 
-    def _skips_idle_slots(self, service: Service) -> bool:
+    def _may_skip_idle_slots(self, service: Service) -> bool:
         """Whether a round may skip the service's slots that have not changed and need no work.
 
-        It may not for pods, quorums and ordered services, because their slots depend on other slots."""
+        It may not if one slot depends on others: for a service with sidecars or a sidecar itself, for a quorum such as
+        etcd, and for a service that starts its replicas in order."""
         is_alone = service.id not in self._pods and not service.spec.ordered and not quorum_of(service.spec)
         return mode_of(service).skips_idle_slots and is_alone
 
@@ -367,7 +378,8 @@ class ControlCore:
 def _apply_guarded_changes(snapshot: Snapshot, parts: _ChangesByGuard) -> tuple[Snapshot, list[Change]]:
     """Applies the changes to the snapshot, and returns the new snapshot and the applied changes.
 
-    If the store refuses the changes of one service or step, its guard records the error, and those changes are skipped."""
+    If the store refuses the changes of one service or step, the error is recorded in `Faults`, and only those changes are
+    skipped."""
     changes = [change for part in parts.values() for change in part]
     with suppress(Exception):  # the slow way finds its cause
         return snapshot.with_changes(changes) if changes else snapshot, changes

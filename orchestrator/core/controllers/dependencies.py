@@ -59,7 +59,7 @@ def unmet_dependency(snapshot: Snapshot, service: Service, now: float) -> Servic
         if is_post_hook(service) and not is_job(other.spec):
             if not _may_helm_hook_run_after(snapshot, other, now):
                 return dependency
-        elif not _meets_condition(snapshot, other, met, now):
+        elif not _does_dependency_meet_condition(snapshot, other, met, now):
             return dependency
     return None
 
@@ -73,20 +73,20 @@ def awaited_dependency(snapshot: Snapshot, service: Service, now: float) -> Serv
 def is_post_hook(service: Service) -> bool:
     """Whether the service is a Helm `post-` hook, which runs after the chart's other services.
 
-    Its wait can end by a timeout, without any event."""
+    Such a hook also starts if they make no progress for a while. No event marks that moment, so callers must poll."""
     return any(phase.startswith("post-") for phase in phases_of(service.spec))
 
 
 def _may_helm_hook_run_after(snapshot: Snapshot, workload: Service, now: float) -> bool:
     """Whether a Helm hook may stop waiting for the service `workload`, because that is healthy or makes no progress.
 
-    The workload may need the hook to become ready, and Helm would not wait."""
+    The hook must not wait for ever, because the workload may become ready only after the hook has run."""
     if workload.waiting or is_paused(workload) or is_automatic_rollback(workload):
         return False
     starts = map(running_since, snapshot.tasks.of_service(workload.id))
     progress = max([seconds_of(workload.meta.updated_at), *starts])
     timeout = HOOK_TIMEOUT + seconds_of(workload.spec.task.container.readiness.delay)
-    return now >= progress + timeout or _meets_condition(snapshot, workload, is_healthy, now)
+    return now >= progress + timeout or _does_dependency_meet_condition(snapshot, workload, is_healthy, now)
 
 
 def describe_condition(dependency: ServiceDependency) -> str:
@@ -98,7 +98,9 @@ def _has_started_process(task: Task) -> bool:
     return TASK_STATE_STARTING <= task.status.state <= TASK_STATE_COMPLETE
 
 
-def _meets_condition(snapshot: Snapshot, other: Service, met: Callable[[Task], bool], now: float) -> bool:
+def _does_dependency_meet_condition(
+    snapshot: Snapshot, other: Service, met: Callable[[Task], bool], now: float
+) -> bool:
     """Whether the dependency `other` has all its desired tasks, and each has the current spec and satisfies `met`."""
     revision = snapshot.revisions.get(other.revision_id)
     if revision is None or other.waiting or other.stopped:

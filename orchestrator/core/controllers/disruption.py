@@ -9,7 +9,7 @@ node (`is_slot_vacant`). So a change can finish while a host is down.
 
 The slots of one drained node do not block each other, or a node with two replicas could never be emptied. But slots
 with volumes of their own leave it one after another. A host that shuts down waits only briefly, and only for tasks that
-are starting. So `node reboot` asks before it begins.
+are starting. So `node reboot` checks this rule before it shuts the host down.
 
 The *members* of a quorum are tasks that need a majority to work, as in etcd. Whatever the update's settings, they stop
 one at a time, and only while a healthy majority remains (`majority`).
@@ -135,7 +135,7 @@ class DisruptionBudget:
             self.state.stopping.add(slot_key(task))
             self._member_health = None
         if self._is_limited_by_parallelism(task):
-            self._unavailable_slots.append(UnavailableSlot(task, task.node_id))
+            self._slots_out_of_service.append(UnavailableSlot(task, task.node_id))
         return True
 
     def blocking_slots(self, task: Task) -> list[BlockingSlot]:
@@ -176,7 +176,7 @@ class DisruptionBudget:
         )
 
     def _blocking_quorum_members(self, task: Task) -> list[BlockingSlot]:
-        """The other members of the task's quorum that must become healthy or settle before the task may stop."""
+        """The other members of the task's quorum that block its stop, because they are unhealthy or have only just changed."""
         state, member_health = self.state, self.member_health()
         if not serves_on_live_node(state, task) or task.canary:
             return []
@@ -214,7 +214,7 @@ class DisruptionBudget:
         Empty if `task` may stop."""
         if not self._is_limited_by_parallelism(task):
             return []
-        unavailable, shuts_down = self._unavailable_slots, self.state.is_shutting_down(task)
+        unavailable, shuts_down = self._slots_out_of_service, self.state.is_shutting_down(task)
         if shuts_down or self.empties_node or _is_on_drained_node(self.state.snapshot, task):
             unavailable = [each for each in unavailable if each.node_id != task.node_id]
         found = [each.task for each in unavailable if each.is_starting or not shuts_down]
@@ -225,7 +225,7 @@ class DisruptionBudget:
 
     def _has_other_serving_slot(self, task: Task) -> bool:
         """Whether a task of another slot keeps serving if `task` stops."""
-        stopping = {slot_key(each) for each in (task, *(slot.task for slot in self._unavailable_slots))}
+        stopping = {slot_key(each) for each in (task, *(slot.task for slot in self._slots_out_of_service))}
         others = (each for each in self.state.snapshot.tasks.of_service(task.service_id) if is_wanted(each))
         return any(
             slot_key(each) not in stopping and not each.canary and _keeps_serving(self.state, each) for each in others
@@ -234,8 +234,8 @@ class DisruptionBudget:
     def _is_limited_by_parallelism(self, task: Task) -> bool:
         """Whether the update's parallelism limits when this task may stop.
 
-        It does for a serving task, except in a job, a canary or a service that updates all at once. It does not if the
-        task has failed for its 5xx rate, or if its volume is moving."""
+        It does for a serving task, except in a job, a canary or a service that updates all at once. It does not if the task
+        was rejected for too many 5xx responses, or if its volume is moving."""
         state, service = self.state, self.state.service
         if is_job(service.spec) or active_update_config(service).all_at_once:
             return False
@@ -243,7 +243,7 @@ class DisruptionBudget:
         return serves_on_live_node(state, task) and not (task.canary or task.verdict.failure or is_moving)
 
     @cached_property
-    def _unavailable_slots(self) -> list[UnavailableSlot]:
+    def _slots_out_of_service(self) -> list[UnavailableSlot]:
         slots = self.state.slots(self.keys)
         # An idle slot has one task, on a node that is up. So the store's count shows whether all of them serve.
         healthy = sum(is_healthy(task) for slot in slots for task in slot.current)
@@ -252,13 +252,13 @@ class DisruptionBudget:
         return [
             UnavailableSlot(slot.newest, _last_node_id(slot), self._is_slot_starting(slot))
             for slot in slots
-            if self._is_slot_unavailable(slot)
+            if self._is_slot_out_of_service(slot)
         ]
 
     def _is_slot_starting(self, slot: Slot) -> bool:
         return not _will_stay_down(self.state, slot.newest) and not has_serving_task(self.state, slot)
 
-    def _is_slot_unavailable(self, slot: Slot) -> bool:
+    def _is_slot_out_of_service(self, slot: Slot) -> bool:
         """Whether the slot is out of service in a way that uses up the update's parallelism."""
         state, service = self.state, self.state.service
         keeps_serving = any(_keeps_serving(state, task) for task in slot.current)
@@ -324,7 +324,7 @@ def find_lasting_block(snapshot: Snapshot, service: Service, now: float) -> Last
         if len(tasks) > 1 or _is_on_drained_node(snapshot, tasks[0])
     ]
     for slot in state.slots(None if has_quorum else keys):
-        if not slot.current or not (what := _pending_operation(state, slot, has_quorum=has_quorum)):
+        if not slot.current or not (what := _describe_waiting_operation(state, slot, has_quorum=has_quorum)):
             continue
         old = (slot.older or slot.current)[-1]
         blocking = disruptions.blocking_slots(old)
@@ -341,7 +341,7 @@ def find_lasting_block(snapshot: Snapshot, service: Service, now: float) -> Last
     return None
 
 
-def _pending_operation(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
+def _describe_waiting_operation(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
     """Names the operation that is waiting to stop the slot's task, for example `the update`. Empty if there is none."""
     old, new = (slot.older or slot.current)[-1], slot.newest  # global tasks and moving volumes have no successor
     if _is_on_drained_node(state.snapshot, old):
@@ -357,7 +357,8 @@ def _pending_operation(state: ServiceState, slot: Slot, *, has_quorum: bool) -> 
 def quorum_repair_advice(state: ServiceState, missing: str) -> str:
     """Advice for a user whose update, drain or move is blocked, because the quorum needs its broken member `missing`.
 
-    The advised command turns the quorum label off. It also raises the parallelism if that would block the work next."""
+    The advised command sets the service's quorum label to false, which lifts the majority rule. It also raises the
+    update's parallelism if that would still block the work."""
     service = state.service
     own = [each for each in health_of_members(state) if each.member.service.id == service.id]
     count = 1 + sum(not each.is_healthy for each in own)

@@ -1,4 +1,4 @@
-"""Says which tasks a drain is still replacing, and which it leaves running. Pure. `slots` replaces them.
+"""Says which tasks a drain is still replacing, and which it leaves running. Pure. The module `slots` replaces them.
 
 A task keeps running on a drained node until its *successor*, the next task of its slot, can take over. It stays if that
 successor cannot start, or if too many other replicas are out of service (`disruption`). Tasks of global services need

@@ -13,7 +13,7 @@ SIGNIFICANCE = 1e-5  # small, because a canary is looked at again and again
 
 
 class ErrorRate(NamedTuple):
-    """How many requests there were, and how many of them got a 5xx response."""
+    """How many requests there were, and how many of them got a 5xx response. `share` is the fraction that did."""
 
     errors: int
     requests: int
@@ -33,7 +33,7 @@ class ErrorRate(NamedTuple):
     def exceeds(self, old: ErrorRate) -> bool:
         """Whether this error rate is at least 5 percentage points above `old`.
 
-        It must also have at least twice the share of errors, or at most half the share of successes."""
+        Compared with `old`, its share of errors must also have doubled, or its share of successes must have halved."""
         return self.share >= max(old.share + MIN_INCREASE, min(2 * old.share, (1 + old.share) / 2))
 
     def is_clearly_above(self, old: ErrorRate) -> bool:

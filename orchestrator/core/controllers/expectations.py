@@ -77,7 +77,7 @@ class ReadinessPlanner:
         return next((task for task in tasks if is_serving(task) and is_silent(nodes.get(task.node_id) or Node())), None)
 
     def _checks_for(self, new: Task) -> Expectation:
-        """The ports that the new task must open and the routes that it must answer, judged by the tasks before it."""
+        """The ports that the new task must open and the routes that it must answer, because earlier tasks did."""
         slot = () if new.opens_slot else self.snapshot.tasks.in_slot(new.service_id, slot_key(new))
         ran = [task for task in reversed(slot) if task.status.HasField("running_since")]
         same = next((task for task in ran if task.revision_id == new.revision_id), None)
@@ -91,7 +91,7 @@ class ReadinessPlanner:
                 expected.front_id = self._frontend_service_id
         if model is None and not is_update:
             expected.ports.extend(self._ports_in_original_stack)
-        expected.is_first = self._is_public and same is None and self._serving_task is None
+        expected.is_first = self._is_public_with_safe_updates and same is None and self._serving_task is None
         if self._must_answer_on_routes:
             others = (*reversed(slot), self._serving_task) if new.canary or is_update else reversed(slot)
             earlier = (task for task in others if task and task.revision_id != new.revision_id)
@@ -142,9 +142,10 @@ class ReadinessPlanner:
 
     @cached_property
     def _must_open_route_ports(self) -> bool:
-        """Whether a new task must open the ports of its routes.
+        """Whether a new task must listen on the target ports of the service's routes before it is ready.
 
-        This also applies to services of Docker's clients: Docker has no routes, so there is no Docker default to
+        It must if the swarm has safe updates on, or the service has a readiness check or a start timeout. A service
+        that was created with Docker's CLI is no exception: Docker has no routes, so there is no Docker default to
         preserve."""
         spec = self.service.spec
         asks = self._has_readiness_check or spec.task.container.HasField("start_timeout")
@@ -165,7 +166,7 @@ class ReadinessPlanner:
         return routed_service(self.service, self.snapshot.revisions.of_service(self.service.id))
 
     @cached_property
-    def _is_public(self) -> bool:
+    def _is_public_with_safe_updates(self) -> bool:
         spec = self.service.spec
         has_entrance = bool(spec.routes or (spec.ports and STACK_LABEL in spec.labels))
         return has_entrance and has_safe_updates(self.snapshot, spec)

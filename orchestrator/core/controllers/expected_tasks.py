@@ -29,7 +29,7 @@ def expected_tasks(snapshot: Snapshot, service: Service) -> int:
     mode = mode_of(with_stopped(service, False) if service.HasField("restore_stop") else service)
     desired = mode.desired_task_count(snapshot, service)
     if mode.follows_nodes and not desired and not is_job(service.spec):
-        return int(_should_have_task(snapshot, service))
+        return int(_should_global_service_have_task(snapshot, service))
     pod = filter(None, (service, main_service_of(snapshot, service.id)))  # a sidecar ends with its main task
     return max(0, desired - max(_count_finished_slots(snapshot, each) for each in pod))
 
@@ -39,11 +39,11 @@ def _count_finished_slots(snapshot: Snapshot, service: Service) -> int:
     return 0 if completed and is_server(service, snapshot.tasks.of_service(service.id)) else completed
 
 
-def _should_have_task(snapshot: Snapshot, service: Service) -> bool:
+def _should_global_service_have_task(snapshot: Snapshot, service: Service) -> bool:
     """Whether a global service that fits no node should still have one task.
 
-    It should if it is public or has listened on a port, or if its last task that ran did not complete. Any other
-    service that has never run may be waiting for its first node on purpose."""
+    It should if it has a domain or a published port, or has listened on a port, or if its last task that ran did not
+    complete. Any other service that has never run may be waiting for its first node on purpose."""
     tasks = list(snapshot.tasks.of_service(service.id))
     last = max(filter(has_run, tasks), key=lambda task: task.meta.created_index, default=None)
     return is_server(service, tasks) or (last is not None and last.status.state != TASK_STATE_COMPLETE)

@@ -1,16 +1,16 @@
-"""Judges the new tasks of a routed service's update or canary by their 5xx responses. Pure.
+"""Passes or fails the new tasks of an update or canary by the 5xx responses that the proxies count for them. Pure.
 
 New tasks fail if their rate is *clearly higher* than that of the old revisions, and if chance cannot explain the
 difference. Both are measured over the same seconds, so an outage or a client that hits both changes nothing. If no old
 task is left, the old rate is that of the last minutes. `manager.judge` fetches the response counts from the proxies and
 stores the verdicts.
 
-A quiet site gets too few requests in the monitor period to rule out chance. If many of them fail, the new tasks are
-*suspects*, and their verdict waits for more requests.
+A *routed* service, or *site*, is one with domains. A quiet site gets too few requests in the monitor period to rule out
+chance. If many of them fail, the new tasks are *suspects*, and their verdict waits for more requests.
 
 Proxies do not see the tasks of an application behind a routed service such as nginx, its *front* (frontend). These are
-judged by the front's responses before and after they began to serve. `site_judging` watches all updates of a stack for
-longer.
+judged by the front's responses before and after they began to serve. The module `site_judging` also checks each update
+against the 5xx rates of its whole stack.
 """
 
 from collections.abc import Iterator, Sequence
@@ -115,7 +115,7 @@ def due_error_rate_check(snapshot: Snapshot, service: Service, now: float) -> Er
         is_sticky=any(route.sticky for route in service.spec.routes),
         has_share=not state.is_canary or canary_percent(service) > 0,
         front_id=tasks[0].expected.front_id,
-        rejected=_revisions_failed_for_errors(snapshot, service, serving),
+        rejected=_revisions_rejected_for_errors(snapshot, service, serving),
         extendable=frozenset(task.id for task in tasks if ages[task.id] < monitor + EXTENSION and not state.is_canary),
         new_pods=new if has_old_pods else frozenset(),
         is_disturbed=_may_errors_have_other_cause(snapshot, service, tasks[0].expected.front_id, now),
@@ -151,8 +151,10 @@ def _needs_error_rate_check(state: ServiceState, task: Task) -> bool:
     return awaits_error_rate_check(state.service, task) or (state.is_canary and not task.verdict.failure)
 
 
-def _revisions_failed_for_errors(snapshot: Snapshot, service: Service, serving: Sequence[Task]) -> frozenset[str]:
-    """The ids of the revisions that failed for their 5xx rate and no longer serve, except the previous revision."""
+def _revisions_rejected_for_errors(snapshot: Snapshot, service: Service, serving: Sequence[Task]) -> frozenset[str]:
+    """The ids of the revisions that were rejected for their 5xx rate and no longer serve.
+
+    Their errors are left out of the old rate. The service's previous revision is never among them."""
     failed = {task.revision_id for task in snapshot.tasks.of_service(service.id) if task.verdict.failure}
     return frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)})
 
@@ -190,15 +192,15 @@ def error_rate_failures(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraff
     usual = _baseline_rate(trial, traffic)
     excuses = list(_other_baseline_rates(trial, traffic))
 
-    def is_worse(rate: ErrorRate, recent: ErrorRate) -> bool:
+    def is_clearly_worse_than_old(rate: ErrorRate, recent: ErrorRate) -> bool:
         is_unexplained = all(map(rate.exceeds, excuses)) and not _have_errors_subsided(recent, usual)
         return trial.has_share and is_unexplained and rate.is_clearly_above(usual)
 
     whole, recent = _rate_of_new_tasks(trial, traffic.during), _rate_of_new_tasks(trial, traffic.recent)
-    found, all_worse = {}, is_worse(whole, recent)
+    found, all_worse = {}, is_clearly_worse_than_old(whole, recent)
     for task in trial.tasks:
         own, recent = (ErrorRate.of(window.tasks.get(task.id)) for window in (traffic.during, traffic.recent))
-        if (all_worse and own.exceeds(usual)) or is_worse(own, recent):
+        if (all_worse and own.exceeds(usual)) or is_clearly_worse_than_old(own, recent):
             rate, when = whole if all_worse else own, "" if trial.old_serve else " before"
             found[task.id] = f"5xx responses: {rate} from the new revision, {usual} from the old one{when}"
     return found
@@ -270,9 +272,10 @@ def _rate_of_old_tasks(trial: ErrorRateCheck, window: ServiceTraffic) -> ErrorRa
 
 
 def _other_baseline_rates(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> Iterator[ErrorRate]:
-    """Yields further error rates that the new tasks must exceed to fail, such as that of the old tasks just now.
+    """Yields further error rates that the new tasks must exceed to fail, such as that of the old tasks in the last seconds.
 
-    Each would reveal an outage that is not the new version's fault, and that the old revision's average hides."""
+    If one of these is as high, the errors come from an outage and not from the new version. The old tasks' average rate
+    may not show that outage."""
     yield _rate_of_old_tasks(trial, traffic.recent)  # an outage that has just begun
     yield _rate_of_old_tasks(trial, traffic.lately)
     judged = {task.id for task in trial.tasks}

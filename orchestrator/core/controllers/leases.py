@@ -6,8 +6,8 @@ A lease is revoked as soon as its node is down or removed. From then on no manag
 it has certainly expired. If the node returns first, the lease is renewed again, and the task continues. On a node with a broken
 disk or tunnels, a task keeps its lease until it is told to stop, because no other node may be able to run it.
 
-A *sole writer*, the only task that may write to some shared storage, loses its lease for good when it no longer needs
-one, for example after a demotion. It keeps running.
+A *sole writer* is the only task that may write to some shared storage. If it no longer needs a lease, for example after a
+node was demoted, its lease is removed and it keeps running.
 
 The leader times a lease with its monotonic clock, from the moment when it first sees the revocation in the store. A new
 leader starts counting again. Clocks of different hosts are never compared.
@@ -77,7 +77,7 @@ class TaskLeases:
         return earliest(self._due.values())
 
     def step(self, snapshot: Snapshot, now: float, steady: float) -> list[Change]:
-        """Revokes, expires or renews the leases on the nodes that are due. The snapshot must be a committed one.
+        """Revokes, expires or renews the leases on the nodes that are due. The snapshot must have no uncommitted changes.
 
         `now` is the wall-clock time, `steady` the monotonic time."""
         due = sorted(node_id for node_id, at in self._due.items() if at <= now)

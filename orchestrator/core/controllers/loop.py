@@ -1,12 +1,13 @@
 """The leader's control loop. It passes events to `ControlCore` and commits the changes that the core decides.
 
-The loop waits for the next event or the core's next wake-up time. It never polls. If a transaction conflicts with another
-write, the core decides again from the newest snapshot. The loop exits when this manager no longer leads. The next leader
-starts a new loop and needs nothing from the old one.
+A *round* is one such decision and its commit. The loop waits for the next event or the core's next wake-up time. It never
+polls. If a transaction conflicts with another write, the core decides again from the newest snapshot. The loop exits when
+this manager no longer leads. The next leader starts a new loop and needs nothing from the old one.
 
 Most rounds are short. But some look at all slots of a service, or at everything. The core decides such large rounds on a
 thread, so heartbeats and the API are not blocked. After a long round that changes little, the loop pauses for as long as the
-round took. Otherwise each status report of a wide update would start another round, and they would saturate the CPU.
+round took. Otherwise, in an update of many tasks, each status report would start another round, and they would saturate the
+CPU.
 """
 
 import asyncio
@@ -88,7 +89,8 @@ class ControlLoop:
                 conflicts += 1
                 log.debug("retrying the round after a conflict: %s", error)
                 if conflicts > MAX_CONFLICTS:
-                    raise InternalError(f"the control loop cannot write its decisions: {error}") from error
+                    what = f"the control loop's changes had more than {MAX_CONFLICTS} conflicts in a row"
+                    raise InternalError(f"{what}, which is probably a bug; please report it: {error}") from error
             except (OutcomeUnknown, ResourceExhausted, Unavailable) as error:
                 core.repeat_last_round()
                 if not await self._wait_until_writable(error):
@@ -111,7 +113,7 @@ class ControlLoop:
                     error = failure
                 else:
                     return True
-            log.warning("the control loop cannot write its decisions, and will try again: %s", error)
+            log.warning("cannot store changes of tasks for now, so scheduling waits; will try again: %s", error)
             await asyncio.sleep(self.retry_delay)  # no event signals that there is room again
             if not unsure:
                 return self.transactions.may_write()

@@ -61,7 +61,9 @@ class ReplacementBudget:
     _losses: dict[tuple[str, str], set[float]] = field(default_factory=dict)  # node and run of its agent → recent times
 
     def count_lost_nodes(self, snapshot: Snapshot, now: float) -> None:
-        """Counts the lost nodes. Called before each round. `now` is the wall-clock time."""
+        """Sets the limit on replacements from the number of lost nodes, refills the tokens, and records which nodes are down.
+
+        Called before each round of the control loop. `now` is the wall-clock time."""
         down, ready = len(snapshot.nodes.ids_in(NODE_STATE_DOWN)), len(snapshot.nodes.ids_in(NODE_STATE_READY))
         self.paced = down > 1 and down >= MASS_LOSS_SHARE * len(snapshot.nodes)
         self.rate = max(PACED_RATE, float(ready))

@@ -58,7 +58,7 @@ def blocking_members(member_health: Sequence[MemberHealth], stopping: Collection
 
 
 def would_lack_majority(member_health: Sequence[MemberHealth], stopping: Collection[MemberId]) -> bool:
-    """Whether the members in `stopping` could not stop even if every member that is being replaced became healthy."""
+    """Whether stopping these members would leave no healthy majority, even after all changing members have become healthy."""
     hoped = [MemberHealth(each.member, each.is_healthy or each.is_changing, False) for each in member_health]
     return bool(blocking_members(hoped, stopping))
 
@@ -77,7 +77,7 @@ def health_of_members(state: ServiceState) -> list[MemberHealth]:
 
 
 def _member_health(state: ServiceState, member: QuorumMember, slots: int) -> MemberHealth:
-    service, settles_at = state.service, _member_settles_at(state, member)
+    service, settles_at = state.service, _member_blocks_others_until(state, member)
     serving = [task for task in member.tasks if is_serving(task) and state.node_condition(task) in _UP]
     serving = [task for task in serving if not task.verdict.failure]
     is_healthy = not service.stopped and not all(state.is_about_to_stop(task) for task in serving)
@@ -108,10 +108,10 @@ def _primaries_of_volumes(state: ServiceState, member: QuorumMember) -> list[typ
     return [volume.home for volume in volumes]
 
 
-def _member_settles_at(state: ServiceState, member: QuorumMember) -> float:
+def _member_blocks_others_until(state: ServiceState, member: QuorumMember) -> float:
     """The wall-clock time until which a quorum's member that has just stopped, moved or started blocks the others.
 
-    A new version must also outlive its monitor period, so that a bad one stops at the first member."""
+    A task of a new version also blocks them until its monitor period is over, so that a bad one stops at the first member."""
     service, config, task = state.service, active_update_config(state.service), member.serving
     stopped = (each for each in member.tasks if each.status.state == types.TASK_STATE_SHUTDOWN and has_run(each))
     steps = [

@@ -5,7 +5,8 @@ A rotation raises `Mesh.step` through the phases of `mesh.MeshPhase`. The step r
 it. So two live nodes are at most one step apart, and each holds the key with which the other sends. All of this state is in
 the store, so a new leader continues a rotation.
 
-Reports never choose the step. After the restore of a Raft snapshot, nodes return to the stored step with new keys.
+The managers alone choose the step; what nodes report never sets it. After the restore of a Raft snapshot, nodes return to
+the stored step with new keys.
 
 The wait for a live node has no timeout, because the next step would cut it off while it runs tasks.
 
@@ -56,7 +57,9 @@ def nodes_behind_in_key_rotation(mesh: Mesh, nodes: Iterable[Node]) -> list[Node
 
 
 def node_fields_for_mesh(node: object) -> tuple[object, ...] | None:
-    """The fields of a node that `maintain_mesh` and the checks for encryption keys depend on. None if `node` is no node."""
+    """The fields of a node that affect the mesh and its keys, so that a caller can tell whether a change matters.
+
+    None if `node` is not a `Node`."""
     if not isinstance(node, Node):
         return None
     status = node.description.mesh
@@ -80,9 +83,10 @@ def _takes_part_in_rotation(node: Node) -> bool:
 
 
 def _new_mesh(spec: EncryptionSpec, index: int, now: float) -> Mesh:
-    """The record of a new WireGuard mesh. Its rotation step is above all steps that nodes may still report of an earlier one.
+    """Builds the record of a new WireGuard mesh.
 
-    Each step takes an entry of the Raft log, so the step is derived from the log's `index`."""
+    Nodes may still report a rotation step of an earlier mesh, so the new one must begin at a higher step. The step is
+    derived from the Raft log's `index`, because each earlier step took at least one entry of that log."""
     at = timestamp(now)
     return Mesh(step=(index + 1) * len(MeshPhase), rotated_at=at, stepped_at=at, rotations=spec.rotations)
 

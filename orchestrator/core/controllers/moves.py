@@ -1,4 +1,4 @@
-"""Begins the moves that rebalancing planned. Each move creates another task in the same slot."""
+"""Begins the moves of tasks to other nodes that rebalancing planned. Each move creates another task in the same slot."""
 
 from collections.abc import Callable, Iterable
 

@@ -1,16 +1,17 @@
 """Decides what becomes of a task while its node is down, and when the node returns. Pure.
 
-A node that sends no heartbeats is *silent*, but may still run its tasks. So reversible steps happen early, and
-irreversible ones late:
+A task's *successor* is the next task of its slot. A node that sends no heartbeats is *silent*, but may still run its tasks.
+So reversible steps happen early, and irreversible ones late:
 
 * A stateless task gets a successor at once. But it stays *wanted*, not marked for shutdown, until that successor serves.
-* A task that could only run on the same node again gets a prepared successor, whose status says what the slot waits for.
-  It stays wanted until that successor finds another node after all, as after a failover.
+* A task that could only run on the same node again gets a successor that does not start yet, and whose status says what the
+  slot waits for. It stays wanted until that successor finds another node after all, as after a failover.
 * A job's task gets no successor for JOB_WAIT, because its work would be done twice. Then its restart policy decides.
 * A task that writes to shared storage waits for `SILENT_NODE_WAIT`, because two tasks would write to the same files. So
-  do all tasks of a node that keeps falling silent, and those with a lease, whose successors also wait for it to expire
-  (`leases`).
-* A sole writer without a lease stays wanted, and its successor waits for the node (`volumes.shared_storage`).
+  do all tasks of a node that keeps falling silent, and those with a *lease*, a permission to run that expires. Their
+  successors also wait until it has expired (`leases`).
+* A task without a lease that must be the only writer of some shared storage stays wanted, and its successor waits for the
+  node (`volumes.shared_storage`).
 * If the node returns while its task is still wanted, that task serves again, and the successor is dropped.
 
 An *unfit* node sends heartbeats, but its disk or tunnels do not work. Its task may be the last one that serves. So it
@@ -75,8 +76,8 @@ def is_job_task_lost_for_good(state: ServiceState, slot: Slot) -> bool:
 def is_tied_to_node(state: ServiceState, task: Task) -> bool:
     """Whether the task is tied to its node, so that no other node may take over while that one sends no heartbeats.
 
-    A task is tied by its data, by shared storage that it writes without a lease, or because no other node is
-    allowed."""
+    A task is tied if its data is on that node, or if its constraints allow no other node. It is also tied if it must be the
+    only writer of some shared storage, and has no lease whose expiry would stop it."""
     if not _may_stay_on_node(state, task):
         return False
     if state.is_sole_writer and not task.lease and shared_storage_of(state.snapshot, task):

@@ -1,10 +1,11 @@
-"""Decides whether a slot waits for its stopping tasks. Pure.
+"""Decides whether a slot's next task may start while its old tasks are still stopping. Pure.
 
 A worker may use a long grace period to finish its job. If the service's order is start-first, its slot has two tasks in each
 update anyway. So a restart, a drain or a rollback starts the next task beside the stopping ones. An update still waits for
 them, which keeps a series of releases from piling them up.
 
-A slot with a singleton, a member of a quorum, a job or data always waits.
+The next task always waits in a job, in a service with data, in a singleton (which must never run twice), and in a quorum
+such as etcd.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Measures the progress of one change of a service, while others may change the service too."""
+"""Measures the progress of one command's or release's change of a service, although others may change the service too."""
 
 from swarm.v1.control_pb2 import OUTCOME_OVERTAKEN, OUTCOME_ROLLED_BACK
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, UpdateStatus

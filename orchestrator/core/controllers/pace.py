@@ -74,7 +74,7 @@ class HandoverLimiter:
             return False
         if self._between is None:
             self._between = sum(map(self._is_in_handover, self.slots))
-            self._settling = [at for slot in self.slots if (at := self._delay_ends_at(slot)) > self.state.now]
+            self._settling = [at for slot in self.slots if (at := self._update_delay_ends_at(slot)) > self.state.now]
         config, slots = active_update_config(self.state.service), len(self.slots) + len(self.state.idle)
         if is_superseded or (is_dirty(old) and not is_dirty(new)):
             if self.state.crash_watch_ends_at and serves_on_live_node(self.state, old):
@@ -90,8 +90,10 @@ class HandoverLimiter:
         return True
 
     def may_delay_other_slots(self, slot: Slot) -> bool:
-        """Whether other slots may have to wait for this one, because its new task or the update's delay is pending."""
-        return self._is_in_handover(slot) or (len(slot.tasks) > 1 and self._delay_ends_at(slot) > self.state.now)
+        """Whether other slots may have to wait for this one.
+
+        They may while it is in handover, and afterwards until the update's delay has passed."""
+        return self._is_in_handover(slot) or (len(slot.tasks) > 1 and self._update_delay_ends_at(slot) > self.state.now)
 
     def _is_in_handover(self, slot: Slot) -> bool:
         newest = slot.newest
@@ -102,7 +104,7 @@ class HandoverLimiter:
         is_looping = find_crash_loop(self.state.service, own, self.state.now) is not None
         return not is_looping and self.state.node_condition(newest) is NodeCondition.OK
 
-    def _delay_ends_at(self, slot: Slot) -> float:
+    def _update_delay_ends_at(self, slot: Slot) -> float:
         newest = slot.newest
         replaced = any(task.revision_id != newest.revision_id for task in slot.tasks)
         if slot.older or not replaced or not is_healthy(newest):

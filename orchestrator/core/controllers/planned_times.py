@@ -1,8 +1,9 @@
 """Remembers for which times of its cron schedule a job has run, so that none runs again after the clock was set back.
 Pure.
 
-Consecutive times are stored as one *period*. If there are too many periods, the two nearest are merged. That only hides
-times that were missed. The long interval that a wrong clock has jumped over stays open, so the job still runs in it.
+Consecutive times are stored as one *period*. If there are too many periods, the two nearest are merged. The times between
+them then seem to have run, but they were missed anyway. If a wrong clock has jumped far ahead, that long gap is not merged,
+so the job still runs in it after the clock is corrected.
 """
 
 from itertools import pairwise

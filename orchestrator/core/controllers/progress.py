@@ -1,10 +1,10 @@
 """Measures the progress of a service after a change, up to its outcome. `services.verdicts` says what has failed.
 
-A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task
-completed and is not restarted, unless that task is still expected (`expected_tasks`). A change has converged when all slots
-have, no update is in progress, and the tasks have run for the monitor period. The monitor period catches processes that fail
-soon after their start. A change does not wait for *vacant* slots, which do not serve and fit no node (`disruption`).
-Its outcome names one.
+A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task exited
+with 0 and is not restarted, unless the service is a server, which should keep running (`expected_tasks`). A change has
+converged when all slots have, no update is in progress, and the tasks have run for the monitor period. The monitor period
+catches processes that fail soon after their start. A change does not wait for *vacant* slots, which do not serve and fit no
+node (`disruption`). Its final message names the first such slot.
 
 The managers decide this, so that clients need no copy of the rules for restarts.
 """
@@ -82,7 +82,7 @@ _FAILED_UPDATES = {
 
 
 class ServiceTaskCounts(NamedTuple):
-    """Numbers of tasks of a service. `running` and `healthy` leave out tasks on lost nodes."""
+    """Numbers of tasks of a service. `running` and `healthy` leave out tasks on nodes that are down."""
 
     desired: int
     running: int
@@ -113,6 +113,7 @@ class TaskCounter:
                 self._lost[task.service_id, "healthy"] += is_healthy(task)
 
     def of(self, service: Service) -> ServiceTaskCounts:
+        """Counts the service's desired, running, healthy and completed tasks, without those of its canary."""
         running, healthy = self._snapshot.tasks.count_running_and_healthy(service.id)
         canary = self.canary_tasks(service)
         running, healthy = running - len(canary), healthy - sum(map(is_healthy, canary))
@@ -133,7 +134,9 @@ class TaskCounter:
         return [task for task in tasks if task.status.state == TASK_STATE_RUNNING and task.node_id not in lost]
 
     def problem(self, service: Service) -> str:
-        """Why one of the service's tasks does not run, from its own status or that of its predecessor. May be empty."""
+        """Why one of the service's tasks does not run, from its own status or that of its predecessor.
+
+        Empty if no task reports a problem."""
         troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.with_problems(service.id), key=_newest_first)
         # A later run of a job supersedes the problems of earlier ones.
         keys = None if troubled and service.runs else set(map(slot_key, troubled))
@@ -189,7 +192,7 @@ def measure_rollout(snapshot: Snapshot, service: Service, before: UpdateStatus, 
 
     `before` is the service's update status right after the change. `now` is the wall-clock time.
 
-    A service without an outcome yet fails if another service of its pod has failed."""
+    A service and its sidecars fail together: one without an outcome yet fails if another of them has failed."""
     progress = _measure_service(snapshot, service, before, now)
     if not progress.outcome and (pod := pod_of(snapshot, service.id)) is not None:
         others = (
@@ -219,7 +222,7 @@ def _measure_service(snapshot: Snapshot, service: Service, before: UpdateStatus,
         excused = {task.id for task in progress.vacant}
         slots = [slot for slot in slots if slot.newest.id not in excused]
     for slot in slots:
-        _progress_list_for(state, mode, slot, progress).append(slot.newest)
+        _classify_slot(state, mode, slot, progress).append(slot.newest)
     desired, expected = mode.desired_task_count(snapshot, service), expected_tasks(snapshot, service)
     if service.stopped:
         progress.pending += [task for slot in all_slots for task in slot.leaving]
@@ -287,15 +290,15 @@ def _outcome_and_message(
         return outcome, hold
     if state.crash_watch_ends_at:
         return outcome, f"the new version {WHY_WATCHED}"
-    reason = stall_reason(state.snapshot, state.service, now) or _describe_replacement(state, slots)
+    reason = stall_reason(state.snapshot, state.service, now) or _describe_slot_with_two_tasks(state, slots)
     watched = describe_site_watch(state.service) or alert_watch.describe_alert_watch(state.snapshot, state.service)
-    return outcome, reason or watched or _describe_missing_node(state)
+    return outcome, reason or watched or _describe_global_service_without_node(state)
 
 
 def _tasks_of_vacant_slots(snapshot: Snapshot, service: Service, now: float, *, in_rollback: bool) -> list[Task]:
-    """The newest task of each slot that does not serve, fits no node, and need not be waited for.
+    """The newest task of each vacant slot: one that does not serve, fits no node, and that the change does not wait for.
 
-    Empty if that is true of all slots, and for jobs."""
+    Empty for a job, and if all slots are vacant, because then the change must wait for them."""
     state = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
     slots = mode_of(service).awaited_slots(state, state.slots()) or ()
     found = [slot.newest for slot in slots if is_slot_vacant(state, slot, in_rollback=in_rollback)]
@@ -315,7 +318,7 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
     mode = mode_of(service)
     slots = mode.awaited_slots(state, state.slots()) or ()
     for slot in slots:
-        _progress_list_for(state, mode, slot, progress).append(slot.newest)
+        _classify_slot(state, mode, slot, progress).append(slot.newest)
     if not progress.pending and len(slots) == mode.desired_task_count(snapshot, state.service):
         left = (
             monitor_period_ends_at(state.service, task) - now
@@ -342,7 +345,7 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
     return progress
 
 
-def _describe_replacement(state: ServiceState, slots: Sequence[Slot]) -> str:
+def _describe_slot_with_two_tasks(state: ServiceState, slots: Sequence[Slot]) -> str:
     """Says why an old and a new task exist side by side, for the first slot that has both. Empty if none has."""
     for slot in slots:
         remark = (
@@ -353,7 +356,7 @@ def _describe_replacement(state: ServiceState, slots: Sequence[Slot]) -> str:
     return ""
 
 
-def _describe_missing_node(state: ServiceState) -> str:
+def _describe_global_service_without_node(state: ServiceState) -> str:
     mode = mode_of(state.service)
     is_empty = mode.follows_nodes and not mode.desired_task_count(state.snapshot, state.service)
     return "it has no task, because no node can run it" if is_empty else ""
@@ -367,8 +370,8 @@ def _describe_next_run(snapshot: Snapshot, service: Service, now: float) -> str:
     return "never runs again" if at is None else f"runs next at {show_time(at, schedule.time_zone)}"
 
 
-def _progress_list_for(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
-    """The list of `progress` to which the slot's newest task belongs: `arrived`, `pending` or `failed`."""
+def _classify_slot(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
+    """Decides whether the slot has converged, is pending or has failed, and returns the list of `progress` for that case."""
     newest = slot.newest
     if is_paused(state.service) and any(map(mode.has_reached_goal, slot.current)):
         return progress.arrived  # a paused update does not replace the task
@@ -417,7 +420,7 @@ def _outcome_of_change(
         else describe_vacant_slot(progress.vacant)
         or _describe_ended_tasks(progress.arrived)
         or describe_closed_port(service, progress.arrived)
-        or _describe_missing_node(state)
+        or _describe_global_service_without_node(state)
     )
     remark = "; ".join(filter(None, (remark, progress.unjudged)))
     return OUTCOME_CONVERGED, f"service {name} {verb}" + (f": {remark}" if remark else "")

@@ -7,8 +7,8 @@ Their desired state is REMOVE until the node returns or is removed.
 A service that is stopped or has no replicas keeps its last tasks. So their logs can be read, and new tasks return to
 the nodes with their volumes. For the same reason each slot keeps the last task that ran, however many have failed to
 start since, and the tasks that show where its data is, even if the service no longer has that slot. Slots also keep the
-last tasks that were ready, that wrote data, and that had a volume snapshot. These show whether the service is a
-database, which version has opened its data, and which volume snapshot a rollback can restore.
+last task that was ready (it shows whether the service is a database), the last that wrote data (it shows which version has
+opened the data), and the last that had a volume snapshot (a rollback can restore that).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -45,7 +45,7 @@ def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | 
     history = [tasks for tasks in slots if len(tasks) > 1 or not is_wanted(tasks[0])]
     for tasks in sorted(history, key=lambda tasks: tasks[0].id):
         old = _removable_tasks(snapshot, service, tasks, is_idle=is_idle)
-        kept = _ids_of_tasks_locating_data(snapshot, service, tasks[-1]) if old else ()
+        kept = _ids_of_tasks_recording_data_location(snapshot, service, tasks[-1]) if old else ()
         changes += [Remove(kinds.TASK, task.id) for task in old if task.id not in kept]
     referenced = {service.revision_id, service.previous_revision_id, *(run.revision_id for run in service.runs)}
     referenced |= {service.canary.revision_id, service.previous_spec.revision_id}
@@ -76,7 +76,7 @@ def reap_secrets_and_configs(snapshot: Snapshot) -> list[Change]:
 def may_remove_task(snapshot: Snapshot, task: Task) -> bool:
     """Whether the task may be removed from the store, because it certainly runs on no node of the swarm.
 
-    A task on a removed node must stay while it may still hold a lease."""
+    If a task on a removed node has a *lease*, a permission to run that expires, it must stay until that has expired."""
     is_gone = bool(task.node_id and task.node_id not in snapshot.nodes)
     return is_confirmed_stopped(task) or (is_gone and not may_hold_lease(task))
 
@@ -103,7 +103,7 @@ def _service_has_slot(service: Service, tasks: Sequence[Task], *, is_idle: bool)
 def _tasks_beyond_history_limit(
     snapshot: Snapshot, service: Service, tasks: Sequence[Task], history: list[Task]
 ) -> list[Task]:
-    """The finished tasks of a slot that exceed the task history limit, except those that later decisions read."""
+    """The finished tasks of a slot that exceed the task history limit, except those that the controllers still need."""
     keep = history_limit(snapshot)
     if (revision := snapshot.revisions.get(service.revision_id)) is not None:
         keep = max(keep, revision.spec.task.restart.max_attempts)  # the restart policy counts these tasks
@@ -126,7 +126,7 @@ def _last_matching_task(tasks: Sequence[Task], fits: Callable[[Task], bool]) -> 
     return next(filter(fits, reversed(tasks)), None)
 
 
-def _ids_of_tasks_locating_data(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
+def _ids_of_tasks_recording_data_location(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
     """The ids of the tasks that show where the data of this task's slot is."""
     if task.run:
         return set()
@@ -143,8 +143,8 @@ def _ids_of_tasks_locating_data(snapshot: Snapshot, service: Service, task: Task
 def _is_needed_to_locate_volume(snapshot: Snapshot, inherited: anonymous.InheritedVolume) -> bool:
     """Whether an old task must stay in the store, because its status is the record of an anonymous volume.
 
-    It stays while its node is in the swarm. If the volume has moved to another node, the task stays even longer,
-    because no other object names that volume."""
+    The task stays while its own node is in the swarm. If the volume has moved to another node, a stopped task also
+    stays while that node is in the swarm."""
     has_moved = inherited.node_id in snapshot.nodes and is_confirmed_stopped(inherited.holder)
     return has_moved or inherited.holder.node_id in snapshot.nodes
 

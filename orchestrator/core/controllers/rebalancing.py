@@ -1,8 +1,9 @@
 """Plans moves of tasks from crowded nodes to emptier ones, for example to new nodes.
 
-The load has several levels, as in the scheduler: the service's tasks in each branch of its placement preferences, then the
-service's tasks on the node, then all tasks on the node. A move must make the load more even at the first level that it
-changes. So each move lowers the sum of the squared loads at that level, and tasks can never move in circles.
+The load has several levels, as in the scheduler: the service's tasks in each *branch* (a group of nodes with the same value
+for a placement preference, such as a zone), then the service's tasks on the node, then all tasks on the node. A move must
+make the load more even at the first level that it changes. So each move lowers the sum of the squared loads at that level,
+and tasks can never move in circles.
 
 A move creates another task in the slot, with a fixed node. The slot's controller then replaces the old task. The new task
 starts first, unless the service's update order is explicitly stop-first.
@@ -10,7 +11,8 @@ starts first, unless the service's update order is explicitly stop-first.
 Only healthy tasks of replicated services move. The service must not be updating, and its tasks must not use volumes or host
 directories.
 
-The members of a quorum, such as etcd's, move only to get onto separate nodes or zones, one at a time (`separation`).
+The *members* of a *quorum* are tasks that need a majority to work, as in etcd. They move only to get onto separate nodes or
+zones, one at a time (`separation`).
 """
 
 from collections import Counter
@@ -101,7 +103,7 @@ def plan_moves_away(snapshot: Snapshot, tasks: Sequence[Task], now: float) -> li
         movable = _MovableService.of(snapshot, service, tallies, now)
         for task in tasks:
             if movable is not None and (move := movable.best_move_for_task(task)) is not None:
-                movable.count_move(move)
+                movable.apply_move_to_counts(move)
                 moves.append(move)
     return moves
 
@@ -124,7 +126,7 @@ def _plan_one_move_per_service(movable: Iterable[_MovableService], plan: MovePla
     moved = False
     for found in movable:
         if (move := found.best_move(own=own)) is not None:
-            found.count_move(move)
+            found.apply_move_to_counts(move)
             (plan.begin if found.room > 0 else plan.later).append(move)
             found.room -= 1
             moved = True
@@ -244,7 +246,9 @@ class _MovableService:
         return f"no task of {name} moves while {name_of_task(self.missing[0])} does not serve; repair it, or: {command}"
 
     def best_move(self, *, own: bool) -> Move | None:
-        """The move that improves the balance most, or None. With `own`, a move must spread this service's own tasks."""
+        """The move that evens out the load most, or None if none helps.
+
+        With `own`, it must spread this service's own tasks better; evening out only the total load is not enough."""
         branches = self._tasks_per_branch()
         even = (0,) * (len(self.preferences) + 2)
         found: tuple[tuple[int, ...], str, str] | None = None
@@ -276,7 +280,7 @@ class _MovableService:
     def _should_avoid_node(self, target: NodeTally) -> bool:
         return bool(target.conflicting_services(self.service.spec.name, self.demand.avoid, preferred=True))
 
-    def count_move(self, move: Move) -> None:
+    def apply_move_to_counts(self, move: Move) -> None:
         """Updates the counts of both nodes as if the move had happened."""
         self.tasks[move.task.node_id].remove(move.task)
         _subtract_task(self.tallies, move.task)

@@ -1,7 +1,7 @@
 """Says until when a stack's errors may have another cause than a new version. Pure.
 
 There are two such causes: a host is lost or returns, or a service has no serving task because its old one had to stop
-first. Callers then need some time to notice that their connections are dead, and to open new ones. A crash is never
+first. Callers then need some time to notice that their connections are dead, and to open new ones. A crashed task is never
 such a cause.
 """
 
@@ -41,8 +41,8 @@ def recovered_from_restarts_at(snapshot: Snapshot, services: Iterable[Service], 
 
 
 def nodes_with_serving_tasks(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]:
-    """The nodes with serving tasks of these services. Their failure would look like a bad version until it is
-    noticed."""
+    """The nodes with serving tasks of these services. If one has failed unnoticed, the errors would be blamed on a new
+    version."""
     ids = {task.node_id for service in services for task in snapshot.tasks.of_service(service.id) if is_serving(task)}
     return [node for node in map(snapshot.nodes.get, sorted(ids)) if node and node.status.state != NODE_STATE_DOWN]
 

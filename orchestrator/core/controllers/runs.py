@@ -1,8 +1,8 @@
-"""Starts the runs of a job and records when they have finished.
+"""Starts the runs of a job, that is, its executions, and records when they have finished.
 
 One transaction writes a new run into its service, creates the run's first tasks, and records up to which time the schedule
-has been handled. So no planned run starts twice, even if the leader changes or the managers' clocks differ. If a
-clock was ahead, that time goes back, and `planned_times` keeps the runs from starting again.
+has been handled. So no planned run starts twice, even if the leader changes or the managers' clocks differ. If a clock was
+ahead and is corrected, that time is set back too. The module `planned_times` then keeps the same runs from starting again.
 
 A planned run starts at its time or as soon as possible after it, at most `catch_up` late. The concurrency policy decides what
 happens if an earlier run has not ended:
@@ -11,8 +11,7 @@ happens if an earlier run has not ended:
 * allow: the runs run concurrently.
 * replace: the new run stops the earlier ones. If several runs are late, only the latest starts.
 
-A restored swarm that is still on standby starts no planned runs. After `swarm resume` they are late, as after an
-outage.
+A swarm that was restored from a backup starts no planned runs until `swarm resume`. Then they are late, as after an outage.
 
 A run that exceeds the job's timeout gets no new tasks. It ends when its tasks have stopped, so runs do not overlap.
 
@@ -63,7 +62,9 @@ def has_cron_schedule(service: Service) -> bool:
 
 
 def active_job_task(snapshot: Snapshot, service: Service) -> Task | None:
-    """A task of an unscheduled job, such as a migration, that is active on a node that is up. It may be stopping."""
+    """A task of a job without a schedule, such as a migration, that is starting, running or stopping on a node that is up.
+
+    None if there is no such task, and for the jobs of `service run`."""
     if not service.runs or has_cron_schedule(service) or service.spec.task.HasField("one_off"):
         return None
     for task in snapshot.tasks.of_service(service.id):
@@ -143,7 +144,7 @@ def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> U
     if is_run_requested(state):
         _start_run(state.now, service, None, replaces=service.spec.schedule.concurrency != CONCURRENCY_POLICY_ALLOW)
     elif has_cron_schedule(service) and not is_isolated(state.snapshot.cluster):
-        wake_at = _follow_schedule(state, service)
+        wake_at = _start_planned_run_if_due(state, service)
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:  # no running task changes
         end_rollback(service, state.now)
     over = [run for run in service.runs if run.HasField("ended_at") and run.number != service.runs[-1].number]
@@ -180,8 +181,8 @@ def _start_run(now: float, service: Service, planned: float | None, *, replaces:
     )
 
 
-def _follow_schedule(state: ServiceState, service: Service) -> float | None:
-    """Starts the next planned run if it is due. Otherwise returns its time, or None if an event will start it."""
+def _start_planned_run_if_due(state: ServiceState, service: Service) -> float | None:
+    """Starts the next planned run if it is due. Returns its time if that is still ahead, and None otherwise."""
     schedule, status, now = service.spec.schedule, service.schedule_status, state.now
     if (status.cron, status.time_zone) != (schedule.cron, schedule.time_zone):
         status.cron, status.time_zone = schedule.cron, schedule.time_zone

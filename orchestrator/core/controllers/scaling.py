@@ -76,9 +76,10 @@ def _is_updating(service: Service) -> bool:
 
 
 def services_in_same_rollout(snapshot: Snapshot, service: Service) -> list[Service]:
-    """The services that a release in progress for this service's stack, or an update of its pod, may change.
+    """The services that are being deployed together with this one. Empty if no deployment is in progress.
 
-    Empty if neither is in progress."""
+    During a release of the service's stack, these are all services of the stack. During an update of the service or a
+    sidecar, they are the service and its sidecars."""
     stack, pod = service.spec.labels.get(STACK_LABEL, ""), [service, *sidecars_of(snapshot, service.id)]
     if not all(map(has_outcome, snapshot.releases.named(stack))):
         return list(snapshot.services.in_stack(stack))
@@ -88,8 +89,8 @@ def services_in_same_rollout(snapshot: Snapshot, service: Service) -> list[Servi
 def scale_down_for_update(snapshot: Snapshot, service: Service) -> list[Change]:
     """Lowers the count of an autoscaled service if its extra replicas block a release or an update.
 
-    Drops the replicas that fit no node, because the release would wait for them. Otherwise drops one replica if a
-    waiting task needs its reservation."""
+    Drops the replicas that fit no node, because the release would wait for them. Otherwise drops one replica if a pending
+    task of the release needs the resources that the replicas reserve."""
     if not _is_above_minimum_replicas(service) or not (released := services_in_same_rollout(snapshot, service)):
         return []
     tasks = [each for each in snapshot.tasks.of_service(service.id) if not each.canary and not is_ended(each)]
@@ -103,7 +104,7 @@ def scale_down_for_update(snapshot: Snapshot, service: Service) -> list[Change]:
         _do_tasks_block_placement(snapshot, wanted, each) for each in released
     ):
         changed.scaling.replicas = current_replicas(service) - 1
-        changed.scaling.reason = "an update needs the reservation of a replica"
+        changed.scaling.reason = "an update needs the resources that a replica reserves"
     return [Update(changed)] if current_replicas(changed) < current_replicas(service) else []
 
 
@@ -137,13 +138,13 @@ def recommend_replicas(
 
     `now` is the wall-clock time, and `at` the monotonic one."""
     current, wishes = current_replicas(service), []
-    for needed, is_complete, reason in _replicas_needed_by_target(snapshot, service, load, now):
+    for needed, is_complete, reason in _replicas_needed_per_target(snapshot, service, load, now):
         replicas = current if abs(needed - current) <= TOLERANCE * current else math.ceil(round(needed, 6))
         wishes.append(ReplicaRecommendation(at, replicas if is_complete else max(replicas, current), reason))
     return max(wishes, key=lambda wish: wish.replicas)
 
 
-def _replicas_needed_by_target(
+def _replicas_needed_per_target(
     snapshot: Snapshot, service: Service, load: Load, now: float
 ) -> Iterator[tuple[float, bool, str]]:
     """Yields one tuple for each autoscaling target: the tasks needed, whether all metrics are there, and the reason."""

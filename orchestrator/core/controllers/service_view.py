@@ -1,8 +1,12 @@
-"""One service and its slots in one snapshot, as the service controllers see them.
+"""One service and its slots in one snapshot of the store, as the service controllers see them.
 
 A task is *current* while its desired state is READY or RUNNING, even if it has exited and is not replaced yet. If a slot has
 two current tasks, the newest will replace the older one. A task is *leaving* from the time when it is marked for shutdown
 until it has stopped.
+
+A task's *successor* is the next task of its slot. A *pod* is a main service and its sidecars, whose tasks run together.
+A *singleton* is a service whose task must never run twice. Such a task needs a *lease*, a permission to run that
+expires unless the managers renew it.
 """
 
 import enum
@@ -240,8 +244,8 @@ class ServiceState:
     def must_stop_unreplaced(self, task: Task) -> bool:
         """Whether a task on a draining node stops even if no other task can take its place.
 
-        That applies in three cases. A host that shuts down cannot wait. A task with low priority, such as that of a
-        cloned stack, must not delay a node's maintenance. A task of `service run` is never replaced."""
+        That applies in three cases. A host that shuts down cannot wait. A task with low priority, such as one in a test
+        clone of a stack, must not delay a node's maintenance. A task of `service run` is never replaced."""
         is_one_off = self.service.spec.task.HasField("one_off")
         return self.is_shutting_down(task) or is_one_off or has_low_priority(self.snapshot, task.service_name)
 
@@ -251,7 +255,7 @@ class ServiceState:
         return is_taken or self.is_shutting_down(task) or self.node_condition(task) is NodeCondition.DATA_MOVING
 
     def _uses_outdated_volume(self, task: Task) -> bool:
-        """Whether the task uses a volume whose files are newer or have diverged elsewhere, so that the task must stop."""
+        """Whether the task must stop, because another node or a backup has newer or diverged files of one of its volumes."""
         revision = (
             self.revision if task.revision_id == self.revision.id else self.snapshot.revisions.get(task.revision_id)
         )
@@ -329,7 +333,7 @@ class ServiceState:
     def has_old_spec(self, task: Task) -> bool:
         """Whether the task must be replaced because the service's task spec has changed.
 
-        A placed task need not be replaced if only constraints have changed, and its node meets them."""
+        A task that has a node may stay if only the constraints have changed, and its node meets the new ones."""
         if not self.is_revision_outdated(task.revision_id):
             return False
         if task.status.state < TASK_STATE_ASSIGNED or task.canary or task.partner_id:

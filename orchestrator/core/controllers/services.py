@@ -1,4 +1,8 @@
-"""Reconciles one service: scales it, continues its update and canary, restarts its tasks, and removes its old tasks."""
+"""Reconciles one service: scales it, continues its update and canary, restarts its tasks, and removes its old tasks.
+
+A *pod* is a main service and its sidecars, whose tasks run together. For a service without sidecars, the pod is just
+that service.
+"""
 
 from collections.abc import Callable
 
@@ -92,16 +96,18 @@ def _skip_connection_draining(service: Service, slots: list[Slot]) -> list[Updat
 
 
 def _mark_interchangeable_tasks(view: ServiceView, slots: list[Slot]) -> list[Update]:
-    """Records in each task whether the service's replicas are interchangeable, so that no slot keeps anonymous volumes."""
+    """Records in each task whether the service's replicas are interchangeable.
+
+    If they are, a new task may start with empty anonymous volumes instead of inheriting those of its slot."""
     return mark_interchangeable_tasks(view.snapshot, view.service, [task for slot in slots for task in slot.current])
 
 
 def _copy_project_paths_to_tasks(service: Service, slots: list[Slot]) -> list[Update]:
     """Copies the service's project paths to its running tasks.
 
-    A *project path* is where the Compose file asks for a writable mount of the project's directory, but the task has
-    the image's files. A deployment can change these paths without new tasks, and a node knows only the revision that a
-    task began with. So the tasks themselves must carry them."""
+    A *project path* is a path in the container where the Compose file bind-mounts part of the project's directory for
+    writing, and where the task has files from its image instead. A deployment can change these paths without replacing
+    tasks. A node knows only the spec that a task started with, so the new paths must be stored in the task itself."""
     paths = project_paths(service.spec)
     running = (task for slot in slots for task in slot.current if task.status.state == TASK_STATE_RUNNING)
     tasks = [copy_of(task) for task in running if task.project_paths != paths]

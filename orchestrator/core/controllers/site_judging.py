@@ -2,8 +2,8 @@
 
 Pure. `manager.judge` fetches the response counts from the proxies.
 
-Callers with long-lived connections stay with the old tasks until those stop, so `judging` passes a bad backend before it has
-got a request. Therefore each update in a stack with traffic has a `SiteWatch`:
+Callers with long-lived connections stay with the old tasks until those stop, so the check of single tasks (`judging`) may
+pass a bad backend before it has got a request. Therefore each update in a stack with traffic has a `SiteWatch`:
 
 1. When the change is written, the watch gets a baseline: the rate of 5xx responses of each routed service. A service with
    hardly any requests, or with an outage, has none. Without any baseline there is no watch, and the update waits for nothing.
@@ -49,7 +49,7 @@ type SiteTraffic = Mapping[float, Traffic]  # the responses of the last seconds,
 def may_need_traffic_check(service: Service) -> bool:
     """Whether the service has an update or rollback that its stack's 5xx rates may affect.
 
-    This quick filter reads only the service. If it is false, `traffic_windows_for` would return nothing."""
+    This is a quick first filter, which reads only the service. `traffic_windows_for` decides exactly."""
     is_under_way = service.update_status.state in (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
     has_site = bool(service.spec.routes) or STACK_LABEL in service.spec.labels
     is_delayed = service.waiting and bool(service.previous_revision_id)
@@ -131,8 +131,8 @@ def _needs_baseline_error_rates(snapshot: Snapshot, service: Service) -> bool:
 def _routed_services_to_check(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services with routes whose 5xx rates may fail this service's update.
 
-    If nothing else in the stack changes, the service's own domains are left to `judging`. That module compares the new
-    tasks with the old ones, so it can tell a bad version from an outage that hits both."""
+    If nothing else in the stack changes, the service itself is left out, because the module `judging` checks it. That
+    module compares the new tasks with the old ones, so it can tell a bad version from an outage that hits both."""
     is_alone = not any(
         _changes_together_with(snapshot, other, service) for other in services_in_same_stack(snapshot, service)
     )
@@ -158,7 +158,7 @@ def _error_rates_before_update(
 
     If a site fails now and then, its baseline is the worse of its recent and long-term rates. Errors of an earlier bad
     version are left out."""
-    clean_for = now - _last_bad_version_at(snapshot, service)
+    clean_for = now - _last_bad_version_stopped_at(snapshot, service)
     windows = [window for window in (JUDGED_WINDOW, MAX_WINDOW) if window <= clean_for] or [SUSTAINED]
     for site in _routed_services_to_check(snapshot, service):
         lately, usual = (_error_rate_of_service(traffic, window, site.id) for window in (windows[0], windows[-1]))
@@ -170,7 +170,7 @@ def _error_rates_before_update(
             yield types.SiteBaseline(service_id=site.id, errors=worse.errors, requests=worse.requests)
 
 
-def _last_bad_version_at(snapshot: Snapshot, service: Service) -> float:
+def _last_bad_version_stopped_at(snapshot: Snapshot, service: Service) -> float:
     """The wall-clock time at which the stack's last task of a bad revision stopped. 0 if there is none.
 
     A revision is bad if it was replaced before it had been deployed successfully."""
@@ -203,7 +203,7 @@ def _find_verdict(
         if rates[JUDGED_WINDOW].is_clearly_above(usual) and _are_errors_sustained(rates, usual):
             failure = f"5xx responses of {site.spec.name}: {rates[JUDGED_WINDOW]} during the update, {usual} before"
     counts_from = stack_recovered_at(snapshot, services_in_same_stack(snapshot, service), seconds_of(watch.began_at))
-    if failure and now >= counts_from and _may_have_caused_errors(snapshot, service):
+    if failure and now >= counts_from and _may_blame_update_for_errors(snapshot, service):
         return types.Verdict(failure=failure)
     extension = MAX_EXTENSION if is_suspect and counts_from < inf else 0.0
     return types.Verdict() if now >= site_watch_ends_at(service) + extension else None
@@ -214,8 +214,8 @@ def _error_rates_by_window(
 ) -> dict[float, ErrorRate]:
     """The 5xx rate of the routed service `site` in each time window, by the window's length in seconds.
 
-    A migration may break the old version, and no rollback undoes it. So after a job, the responses of old tasks are
-    ignored."""
+    If a job has run since the change, the responses of old tasks are ignored. That job may be a migration that broke the
+    old version, and a rollback would not repair that."""
     follows_job = any(
         _has_job_run_since_change(snapshot, job, service) for job in services_in_same_stack(snapshot, service)
     )
@@ -235,7 +235,7 @@ def _are_errors_sustained(rates: Mapping[float, ErrorRate], usual: ErrorRate) ->
     return len(parts) > 1 and all(part.exceeds(usual) for part in parts)
 
 
-def _may_have_caused_errors(snapshot: Snapshot, service: Service) -> bool:
+def _may_blame_update_for_errors(snapshot: Snapshot, service: Service) -> bool:
     """Whether the update may have caused the errors: one of its new tasks must be serving.
 
     A database may be unable to roll back, so its update is blamed only if all changing services are databases."""
@@ -253,7 +253,8 @@ def _may_have_caused_errors(snapshot: Snapshot, service: Service) -> bool:
 def _may_hurry_rollback(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's rollback may be marked as urgent, because it returns to a revision that has worked before.
 
-    A quorum's rollback never is, because its members need time to catch up."""
+    An urgent rollback skips its monitor periods. That of a quorum, such as etcd, is never urgent, because each restarted
+    member needs time to catch up."""
     status = service.update_status
     if status.state != types.UPDATE_STATE_ROLLBACK_STARTED or status.hurries or forms_quorum(snapshot, service):
         return False

@@ -13,11 +13,11 @@ states of the slot's tasks show which one is under way, so a new leader can cont
   or READY if it must wait for a stopping task (`overlaps`). `outages` has the exceptions for nodes that may return.
 
 A task with data in an anonymous volume always stops first. If that data appears before its successor has taken over, even
-as late as the task's stop, the successor is replaced by one that inherits it. Likewise, the first write to a directory of the
-host ends a successor on another node.
+as late as the task's stop, the successor is replaced by one that inherits it. Likewise, once the old task writes to a
+bind-mounted directory of its host, a successor on another node is stopped.
 
-In a full network, a successor can neither be prepared nor started first. The old task stops when the limiter allows it, and the
-successor gets its address.
+If a network has no free address, a successor can neither be prepared nor started first. The old task stops when the limiter
+allows it, and the successor gets its address.
 
 Start-first waits for the monitor period, unlike in Docker, so that a version that crashes after a second causes no outage.
 """
@@ -81,6 +81,8 @@ _NOTHING = Decision()
 
 @dataclass
 class _SlotPlan:
+    """Collects the changes for one slot, and the times at which to look at it again."""
+
     changes: list[Change] = field(default_factory=list)
     wakes: list[float | None] = field(default_factory=list)
 
@@ -103,7 +105,7 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     if _have_errors_paused_update(view, slot.newest) and (revision_id := _newest_working_old_revision(view)):
         successor = view.new_task(slot.key, revision_id=revision_id, desired=_desired_state_of_replacement(view, slot))
         return Decision((*map(stop_task, slot.current), successor))
-    newest, older = slot.newest, list(_keep_useful_older_tasks(view, slot, plan))
+    newest, older = slot.newest, list(_keep_or_stop_older_tasks(view, slot, plan))
     keeper = next((task for task in reversed(older) if not view.is_outdated(task)), None)
     if keeper is not None and view.is_outdated(newest):
         # The update was reverted during the replacement, so the old task has the wanted spec again.
@@ -133,7 +135,7 @@ def _advance_takeover(
 
     The newest task's node must be up and not draining."""
     newest = slot.newest
-    if _would_lose_data(view, slot, older):
+    if _would_successor_miss_data(view, slot, older):
         plan.changes += (
             [stop_task(newest)] if older else [stop_task(newest), _create_successor(view, slot, newest, older, 0)]
         )
@@ -163,7 +165,7 @@ def needs_no_action(view: ServiceView, slot: Slot) -> bool:
     )
 
 
-def _keep_useful_older_tasks(view: ServiceView, slot: Slot, plan: _SlotPlan) -> Iterator[Task]:
+def _keep_or_stop_older_tasks(view: ServiceView, slot: Slot, plan: _SlotPlan) -> Iterator[Task]:
     """Yields the older tasks that can keep serving until the newest is ready. Stops the others."""
     for task in slot.older:
         if stays_wanted_in_outage(view, task, slot.newest):
@@ -178,7 +180,7 @@ def _keep_useful_older_tasks(view: ServiceView, slot: Slot, plan: _SlotPlan) -> 
             yield task
 
 
-def _would_lose_data(view: ServiceView, slot: Slot, older: list[Task]) -> bool:
+def _would_successor_miss_data(view: ServiceView, slot: Slot, older: list[Task]) -> bool:
     """Whether the newest task has not taken over yet, and would miss data that the old task has written meanwhile."""
     newest = slot.newest
     is_placed = newest.status.state >= TASK_STATE_ASSIGNED
@@ -207,9 +209,10 @@ def _must_drop_new_task(view: ServiceView, slot: Slot) -> bool:
 
 
 def _have_errors_paused_update(view: ServiceView, task: Task) -> bool:
-    """Whether the task's 5xx responses have paused the update.
+    """Whether the service's update is paused, and this new task was rejected for too many 5xx responses.
 
-    False for a canary's task, because a paused canary gets no share of the requests anyway."""
+    Such a task is replaced by one of the old version. False for a canary's task, because a paused canary gets no
+    requests anyway."""
     is_bad = task.HasField("verdict") and bool(task.verdict.failure) and not task.canary
     return is_bad and view.service.update_status.state == UPDATE_STATE_PAUSED and not view.is_outdated(task)
 
@@ -254,9 +257,10 @@ def _restart_exited_task(
 
 
 def _inherited_pod_id(view: ServiceView, exited: Task) -> str:
-    """The `Task.pod_id` for the successor of an exited task, so that it keeps the pod's shared volumes.
+    """The `Task.pod_id` for the successor of an exited task.
 
-    Empty if nothing is shared, and for a job, because each attempt of a job starts with empty volumes."""
+    The id names the volumes that the task shares with its sidecars, so the successor keeps their files. Empty if
+    nothing is shared, and for a job, because each attempt of a job starts with empty volumes."""
     mounts = (view.snapshot.revisions.get(exited.revision_id) or view.revision).spec.task.container.mounts
     shares = bool(exited.sidecars) or any(mount.volume.shared_as for mount in mounts)
     if not shares or is_job(view.service.spec):
@@ -344,7 +348,7 @@ def _enforce_drain_deadline(
 def _drain_deadline(view: ServiceView, drained: Task, newest: Task) -> float:
     """When a task that must leave its node has to stop: DRAIN_GRACE_PERIOD after its first successor was created.
 
-    After a retry the store may have dropped the first successor. Then the time of the node's last change is used instead."""
+    If a successor has failed, the first one may no longer be in the store. Then the period starts at the node's last change."""
     retried = newest.consecutive_failures > 0
     since = view.snapshot.nodes[drained.node_id].meta.updated_at if retried else newest.meta.created_at
     return seconds_of(since) + DRAIN_GRACE_PERIOD
@@ -375,7 +379,9 @@ def _create_successor(view: ServiceView, slot: Slot, old: Task, older: list[Task
 
 
 def _desired_state_of_replacement(view: ServiceView, slot: Slot) -> TaskState.ValueType:
-    """The desired state of a successor if all current tasks of the slot are marked for shutdown."""
+    """The desired state of a new task in a slot whose other tasks are all being stopped.
+
+    It is READY if the task must wait until they have stopped, and RUNNING otherwise."""
     stopping = [*slot.leaving, *(task for task in slot.current if _may_still_be_running(view, task))]
     return TASK_STATE_READY if must_wait_for_stopping_tasks(view, slot, stopping) else TASK_STATE_RUNNING
 
@@ -417,9 +423,10 @@ def _replace_successor(view: ServiceView, slot: Slot, revision_id: str) -> list[
 
 
 def _desired_state_of_retry(view: ServiceView, slot: Slot, successor: Task) -> TaskState.ValueType:
-    """The desired state of the task that replaces a failed or outdated `successor`.
+    """The desired state of the task that replaces a failed or outdated `successor`: usually the same as that one's.
 
-    It is RUNNING with the order start-first, even if the last attempt found no room for both tasks."""
+    It is READY if the task must inherit an anonymous volume. If `successor` was to start first, but no node had room
+    for both tasks, the new task tries start-first again (RUNNING)."""
     if view.why_stop_first(slot.key):
         return TASK_STATE_READY
     return TASK_STATE_RUNNING if successor.stop_first_reason else successor.desired_state
@@ -441,7 +448,7 @@ def begin_slot_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueTyp
 def _revision_for_successor(view: ServiceView, old: Task) -> str:
     """The id of the revision for the task that replaces `old`. Empty means the service's current revision.
 
-    The replacement keeps an old spec, so that restarts do not spread a paused update. A job's tasks always get the
-    current spec."""
+    If `old` has an old spec, its replacement keeps that spec. Otherwise restarts would roll out an update that is paused. A
+    job's tasks always get the current spec."""
     is_old = view.has_old_spec(old) or bool(view.outdated_sidecar_ids(old))
     return old.revision_id if is_old and not is_job(view.service.spec) else ""

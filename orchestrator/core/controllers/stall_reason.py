@@ -87,7 +87,9 @@ def task_stall_reason(snapshot: Snapshot, task: Task, now: float) -> str:
 
 
 def why_slot_has_two_tasks(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: float) -> str:
-    """Why a slot has two tasks, although its new one makes progress. `tasks` are those of the slot, oldest first."""
+    """Says why a slot has an old and a new task during a normal replacement. Empty if there is nothing to explain.
+
+    `tasks` are those of the slot, oldest first."""
     current = [task for task in tasks if is_wanted(task) and not is_ended(task)]
     new, old = current[-1] if current else None, current[0] if len(current) > 1 else None
     if new is not None and new.stop_first_reason and new.status.state < TASK_STATE_RUNNING:

@@ -1,4 +1,4 @@
-"""Passes the changed limits of teams on to their tasks, so that an allowed destination opens without a restart."""
+"""Copies a team's changed limits, such as its egress rules, to its tasks, so that they apply without a restart."""
 
 from collections.abc import Iterator
 
@@ -16,14 +16,14 @@ def update_team_limits(snapshot: Snapshot) -> Iterator[Change]:
     for service in snapshot.services:
         of_service = limits_for(snapshot, service.spec.name)
         for task in snapshot.tasks.of_service(service.id):
-            limits = _replacement_limits(task.team_limits, limits_on_node(snapshot, task.node_id, of_service))
+            limits = _limits_to_store(task.team_limits, limits_on_node(snapshot, task.node_id, of_service))
             if task.team_limits != limits and task.status.state > TASK_STATE_NEW and not is_ended(task):
                 renewed = copy_of(task)
                 set_limits(renewed, limits)
                 yield Update(renewed)
 
 
-def _replacement_limits(old: TaskLimits, new: TaskLimits) -> TaskLimits:
+def _limits_to_store(old: TaskLimits, new: TaskLimits) -> TaskLimits:
     """The team limits to store in a task that has `old`, if its team now has `new`.
 
     If the team no longer has egress rules, the task gets an empty set of rules. Without that field, its node would keep

@@ -4,8 +4,9 @@ The whole state of an update is in the store: in the service and its tasks. Thes
 
 * *outdated*: its newest task has an old spec.
 * *in flight*: it got a new task, and this task has not taken over yet or the update's delay has not passed. At most
-  `parallelism` slots are in flight. With routes, a slot also stays in flight until its new task has a verdict (`judging`).
-  Slots whose new task cannot be placed do not count, so that the others proceed as far as `disruption` allows.
+  `parallelism` slots are in flight. With routes, a slot also stays in flight until its new task's rate of 5xx responses has
+  been checked (`judging`). Slots whose new task cannot be placed do not count, so that the others proceed as far as
+  `disruption` allows.
 * *failed*: its new task has crashed or failed a check (`services.verdicts`).
 * *vacant*: it does not serve, and its new task fits no node (`disruption`).
 
@@ -15,8 +16,9 @@ after its last slot. A rollback is complete even if some slots are vacant, but n
 If tasks have neither a port nor a health check, the first new one is monitored for longer (`services.watching`).
 Meanwhile only unhealthy slots get new tasks.
 
-An update also fails if that of another service of its quorum fails before this one has replaced its members, or if the visitors
-of its stack get errors (`site_judging`), or if a release condition fires (`alert_judging`).
+An update also fails if the domains of its stack answer with 5xx errors (`site_judging`), or if an alert with
+`fails_release` fires (`alert_judging`). Several services may form one *quorum*, a group of tasks that needs a majority to
+work, as in etcd. If the update of one of them fails, so do the others that still have tasks to replace.
 """
 
 from collections.abc import Sequence
@@ -112,7 +114,7 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
     if (
         state in _IDLE
         and not any(view.is_outdated(slot.newest) for slot in slots)
-        and not _may_change_allowed_nodes(view)
+        and not _may_new_spec_exclude_nodes(view)
     ):
         return UpdateDecision()
     if state in _IDLE:
@@ -137,11 +139,12 @@ def _resume_rollback(view: ServiceView) -> UpdateDecision:
     return UpdateDecision((Update(resumed),))
 
 
-def _may_change_allowed_nodes(view: ServiceView) -> bool:
-    """Whether a global service has a new spec that may differ only in the nodes that it allows.
+def _may_new_spec_exclude_nodes(view: ServiceView) -> bool:
+    """Whether a global service has a new spec, which may exclude nodes where its old tasks still run.
 
-    Such a change starts an update, although it may replace no task. Otherwise `nodes_keeping_old_tasks` could not tell
-    it from a later change of a node's labels."""
+    Such a change must start an update, even if it replaces no task. An old task on an excluded node keeps running only
+    during an update (`nodes_keeping_old_tasks`). If the node is excluded later, by a change of its labels, the task
+    stops."""
     service = view.service
     if service.update_status.state or view.revision.number == 1 or not keeps_old_tasks(service):
         return False
@@ -178,7 +181,7 @@ def _advance_update(
     if reason and not is_rollback(service) and is_from_original_swarm(view.snapshot, view.revision.meta):
         return UpdateDecision(tuple(changes))  # it waits for `swarm resume`
     if reason:
-        has_old_spec = _had_another_spec(view, service, slots)
+        has_old_spec = _did_old_tasks_have_another_spec(view, service, slots)
         failed = apply_failure_action_to_pod(view, service, reason, has_old_spec=has_old_spec)
         partial = (
             [] if view.sidecars else undo_only_first_edit(view.snapshot, service, failed[0], view.now, view.new_id)
@@ -187,7 +190,7 @@ def _advance_update(
     wake_at = earliest([*progress.settling, view.crash_watch_ends_at])
     if progress.outdated:
         due = [slot for slot in progress.outdated if view.crash_watch_ends_at is None or not is_healthy(slot.newest)]
-        chosen = _slots_to_begin(
+        chosen = _slots_to_update_now(
             view, _in_update_order(view, slots, due), progress, max_slots_updating_at_once(service, total)
         )
         if forms_quorum(view.snapshot, service):
@@ -206,14 +209,14 @@ def _finish_update(view: ServiceView, service: Service, changes: list[Change]) -
     """Completes an update that has replaced all tasks, once the stack's 5xx rates and alerts have passed it."""
     changed = copy_of(service)
     deadline = earliest(
-        [_await_stack_error_rate_check(view, changed), advance_alert_watch(view.snapshot, changed, view.now)]
+        [_advance_stack_error_rate_check(view, changed), advance_alert_watch(view.snapshot, changed, view.now)]
     )
     if deadline is None:
         mark_update_completed(changed, view.now)
     return UpdateDecision(tuple(changes) if changed == service else (Update(changed),), deadline)
 
 
-def _await_stack_error_rate_check(view: ServiceView, service: Service) -> float | None:
+def _advance_stack_error_rate_check(view: ServiceView, service: Service) -> float | None:
     """Advances the check of the stack's 5xx rates after an update. It changes `service`, which must be a copy.
 
     Returns the wall-clock time until which to wait for the verdict, or None if the wait is over."""
@@ -226,10 +229,11 @@ def _await_stack_error_rate_check(view: ServiceView, service: Service) -> float 
     return deadline if deadline > view.now else None
 
 
-def _slots_to_begin(view: ServiceView, candidates: list[Slot], progress: _UpdateProgress, most: int) -> list[Slot]:
+def _slots_to_update_now(view: ServiceView, candidates: list[Slot], progress: _UpdateProgress, most: int) -> list[Slot]:
     """The candidate slots whose update begins now, so that at most `most` slots are being updated.
 
-    Broken slots may exceed that limit by the number of new tasks in READY, which may be waiting for them to serve again."""
+    Slots that do not serve may exceed that limit, by one for each new task that waits in the state READY. Those tasks may
+    be unable to take over until the broken slots are repaired."""
     room = most - progress.in_flight
     if progress.unplaced >= MAX_UNPLACED:
         return []
@@ -250,8 +254,8 @@ def _slots_needed_for_majority(view: ServiceView, slots: Sequence[Slot], outdate
 def _in_update_order(view: ServiceView, slots: Sequence[Slot], outdated: Sequence[Slot]) -> list[Slot]:
     """The outdated slots, in the order in which to update them.
 
-    Slots that do not work come first. An ordered service replaces a healthy slot only while all others are healthy. A
-    rollback does not wait for slots that fit no node."""
+    Slots that do not work come first. A service that starts its replicas in order replaces a healthy slot only while all
+    others are healthy. A rollback does not wait for slots that fit no node."""
     if not view.service.spec.ordered:
         return sorted(outdated, key=lambda slot: (is_healthy(slot.newest), slot.key))
     highest_first = sorted(outdated, key=lambda slot: -slot.newest.slot)
@@ -290,7 +294,7 @@ def _measure_update(
                 )
             continue
         if newest.status.state == TASK_STATE_RUNNING and newest.desired_state == TASK_STATE_RUNNING:
-            _count_running_slot(view, service, slot, delay, progress)
+            _add_running_slot_to_progress(view, service, slot, delay, progress)
         elif failure is None:  # the update does not wait for failed slots
             progress.unfinished += 1
             progress.unplaced += is_unplaceable(newest)
@@ -301,7 +305,7 @@ def _measure_update(
     return progress
 
 
-def _count_running_slot(
+def _add_running_slot_to_progress(
     view: ServiceState, service: Service, slot: Slot, delay: float, progress: _UpdateProgress
 ) -> None:
     newest = slot.newest
@@ -335,7 +339,7 @@ def update_failure_in_slots(view: ServiceState, slots: Sequence[Slot], total: in
     )
 
 
-def _had_another_spec(view: ServiceView, service: Service, slots: Sequence[Slot]) -> bool:
+def _did_old_tasks_have_another_spec(view: ServiceView, service: Service, slots: Sequence[Slot]) -> bool:
     """Whether the tasks from before the update had another spec. If only ports changed, they had the same one."""
     began = seconds_of(service.update_status.started_at)
     for slot in (*slots, *view.slots(view.idle)):

@@ -36,7 +36,7 @@ def find_task_awaiting_user(snapshot: Snapshot, services: Iterable[Service], now
 
 
 def _with_awaited_services(snapshot: Snapshot, services: Iterable[Service], now: float) -> Iterator[Service]:
-    """The services, the main services of their pods, and the dependencies that they wait for."""
+    """Yields these services and all that they wait for: their unmet dependencies, and the main service of each sidecar."""
     left, seen = list(services), set()
     for service in left:  # the list grows
         if service.id not in seen:

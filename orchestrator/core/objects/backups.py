@@ -1,4 +1,8 @@
-"""Checks backup plans against the swarm's secrets, and handles requests for backups outside the schedule."""
+"""Checks backup plans against the swarm's secrets, and handles requests for backups outside the schedule.
+
+A *backup plan* has the backup settings of a volume or of the swarm itself: the target, the schedule, and the secret with
+the credentials.
+"""
 
 from itertools import chain
 from shlex import quote
@@ -28,13 +32,15 @@ def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
         secret = backup_repository(snapshot, plan).secret
         credentials(plan, secret)
         if not (
-            is_text(secret) or _backup_subject_using(snapshot, plan.secret)
+            is_text(secret) or _object_whose_backups_use(snapshot, plan.secret)
         ):  # a secret that is in use keeps its password
             check_encoding(plan.secret, secret)
 
 
-def _backup_subject_using(snapshot: Snapshot, secret: str) -> Subject | None:
-    """A volume, a pattern or the swarm itself whose backups need the secret. A pattern is returned as a `Volume`."""
+def _object_whose_backups_use(snapshot: Snapshot, secret: str) -> Subject | None:
+    """The first object whose backups need the secret: a volume, a volume pattern, or the swarm itself. None if there is none.
+
+    A pattern, a name with `*` that gives its settings to all matching volumes, is returned as a `Volume`."""
     patterns = (types.Volume(spec=each.spec) for each in snapshot.table(kinds.VOLUME_PATTERN))
     return next(
         (each for each in chain(patterns, objects_with_backups(snapshot)) if each.spec.backups.secret == secret), None
@@ -55,7 +61,7 @@ def check_swarm_backup_plan(snapshot: Snapshot, old: types.ClusterSpec, new: typ
 
 def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:
     """Raises InUse if backups need the secret."""
-    if subject := _backup_subject_using(snapshot, secret.spec.name):
+    if subject := _object_whose_backups_use(snapshot, secret.spec.name):
         command = f"{_command_to_update_plan(subject)} --backup-to none"
         raise InUse(f'secret "{secret.spec.name}" is used by backups; turn them off first: {command}')
 
@@ -64,7 +70,7 @@ def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.File
     """Refuses a secret's new content if it would lock the swarm out of its backups.
 
     Raises InvalidArgument, FailedPrecondition."""
-    if _backup_subject_using(snapshot, old.name) and is_text(old.data):
+    if _object_whose_backups_use(snapshot, old.name) and is_text(old.data):
         check_encoding(old.name, new.data)
     for subject in objects_with_backups(snapshot):
         plan, status = subject.spec.backups, subject.backup

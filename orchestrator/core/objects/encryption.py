@@ -20,7 +20,7 @@ def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: Clus
     is_turned_off = before.encryption.enabled and not after.encryption.enabled
     if is_turned_off and (names := _listed_node_names(node for node in snapshot.nodes if node.behind_nat)):
         raise FailedPrecondition(
-            f"encryption cannot be turned off, because nodes behind NAT need it ({names}); remove them first"
+            f"encryption cannot be turned off, because nodes behind NAT need it ({names}); remove these nodes first"
         )
     if (
         is_turned_off

@@ -1,4 +1,4 @@
-"""Checks whether services still use an object, or may need it for a rollback."""
+"""Checks whether services still use an object, or may need it for a rollback. A *release* is one deployment of a stack."""
 
 from collections.abc import Callable, Iterator
 
@@ -43,7 +43,11 @@ def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") 
     for service in snapshot.services:
         if service.removing or (is_pruned and service.spec.labels.get(STACK_LABEL) == stack):
             continue
-        if _is_updating(snapshot, service) and (target := rollback_target(snapshot, service)) and uses(target.spec):
+        if (
+            _has_unfinished_update(snapshot, service)
+            and (target := rollback_target(snapshot, service))
+            and uses(target.spec)
+        ):
             raise InUse(
                 f'{what} is used by service "{service.spec.name}", whose unfinished update may roll back to it; '
                 "repeat when an update of that service has completed"
@@ -68,10 +72,11 @@ def blocked_rollback_warnings(snapshot: Snapshot, what: str, uses: Uses) -> Iter
         yield f"without {what}, no rollback can return {some_of(names, MAX_NAMED)} to the previous version"
 
 
-def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
+def _has_unfinished_update(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the service has an unfinished update, even one that the controllers have not begun.
 
-    False for a job, and for the interim spec that `stack deploy` gives a service in order to free its networks."""
+    False for a job. Also False while `stack deploy` has stopped the service's tasks with a temporary spec, to free their
+    networks."""
     state = service.update_status.state
     if is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
         return False

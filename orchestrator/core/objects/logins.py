@@ -18,7 +18,7 @@ MAX_PASSWORD = 16 << 10  # characters; tokens of cloud providers have up to 4,00
 
 def check_registry(name: str) -> None:
     if name != registry_name(name) or not is_registry(name):
-        raise refuse("name", f"{name!r} is not a registry as HOST.DOMAIN, HOST:PORT or docker.io")
+        raise refuse("name", f"{name!r} is not a registry; write it as HOST.DOMAIN, HOST:PORT or docker.io")
 
 
 def check_login_spec(spec: types_pb2.LoginSpec) -> None:
@@ -39,8 +39,8 @@ def with_service_login(
 ) -> list[Change]:
     """Returns `changes` with one more, which stores a registry login for the service.
 
-    The login replaces the service's earlier one for the same registry. It belongs to no revision. So a new login
-    replaces no task, and a rollback still finds the logins of earlier registries."""
+    The login replaces the service's earlier one for the same registry. It is stored apart from the service's spec. So a new
+    login restarts no task, and a rollback to an image in another registry still finds that registry's login."""
     service_id = service_id or next(
         change.object.id
         for change in changes

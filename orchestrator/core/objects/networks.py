@@ -20,7 +20,7 @@ from orchestrator.validation.networks import overlapping, parse_subnet
 def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSource) -> list[Change]:
     """The change that creates a network from a valid `spec`. Later, the allocator chooses the missing settings.
 
-    Raises AlreadyExists, FailedPrecondition (encryption), and InvalidArgument if the subnet would hide a host's network."""
+    Raises AlreadyExists, FailedPrecondition (encryption), and InvalidArgument if the subnet overlaps a host's network."""
     if snapshot.networks.by_name(spec.name) is not None:
         raise AlreadyExists(f'network "{spec.name}" exists already; choose another name')
     ingress = snapshot.networks.ingress() if spec.ingress else None
@@ -40,8 +40,9 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
         for hidden, nodes in host_networks_of(() if spec.internal else snapshot.nodes).items():
             if hidden.overlaps(subnet) and not is_summary(hidden):
                 raise InvalidArgument(
-                    f'subnet: network "{spec.name}": {spec.subnet} would hide {hidden}, a network of node '
-                    f'"{node_name(nodes[0])}"; choose another subnet, or let the swarm choose'
+                    f'subnet: network "{spec.name}": {spec.subnet} overlaps {hidden}, a network of node '
+                    f'"{node_name(nodes[0])}", which its containers could then not reach; choose another subnet, or let the '
+                    "swarm choose"
                 )
         other = overlapping(subnet, snapshot.networks)
         if other is not None:

@@ -47,7 +47,7 @@ def _check_name(name: str) -> None:
     check_name("name", name, dots=True, maximum=MAX_OBJECT_NAME)
 
 
-def _check_room_for_rule(snapshot: Snapshot, _spec: Any) -> None:
+def _check_trust_rule_limit(snapshot: Snapshot, _spec: Any) -> None:
     trust.check_room(len(snapshot.table(kinds.TRUST_RULE)))
 
 
@@ -85,7 +85,7 @@ PLAIN: dict[Kind[Any], Checks] = {
         update=backups.check_secret_update,
         removal=_check_secret_removal,
     ),
-    kinds.TRUST_RULE: Checks(check_rule_name, spec=trust.check_rule, creation=_check_room_for_rule),
+    kinds.TRUST_RULE: Checks(check_rule_name, spec=trust.check_rule, creation=_check_trust_rule_limit),
     kinds.CONFIG: Checks(spec=check_file_spec(0, MAX_CONFIG_BYTES)),
     kinds.VOLUME: Checks(
         spec=check_volume_spec,
@@ -145,7 +145,7 @@ def update_object(
     stored = find(snapshot, kind, request.reference)
     name = stored.spec.name
     if snapshot.table(kind).is_outdated(stored):
-        raise Conflict(f'{kind.name} "{name}" has a newer version than {stored.id}; name it "{name}"')
+        raise Conflict(f'{kind.name} "{name}" has a newer version than {stored.id}; use its name instead of that id')
     if request.version != stored.meta.version:
         raise Conflict(
             f'{kind.name} "{name}" changed since it was read (it is at version {stored.meta.version}, not '
@@ -170,8 +170,8 @@ def update_object_for_user(
 ) -> list[Change]:
     """The changes for a user's request to update an object.
 
-    Unlike `update_object`, it also checks that a secret's new content suits the current services. A release may change
-    the services too, so it does that check itself."""
+    Unlike `update_object`, it also checks that a secret's new content is valid for the services that get it as an
+    environment variable. The deployment of a stack may change those services too, so it makes that check itself."""
     changes = update_object(snapshot, kind, request, ids=ids)
     for change in changes:
         if isinstance(change, Create) and isinstance(change.object, Secret):
@@ -180,6 +180,7 @@ def update_object_for_user(
 
 
 def removal_warnings(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Iterator[str]:
+    """Yields a warning if a service could no longer roll back after the removal of this object."""
     if STACK_LABEL not in obj.spec.labels:  # the releases of a stack keep its own objects
         yield from blocked_rollback_warnings(
             snapshot, f'{kind.name} "{obj.spec.name}"', _make_usage_test(snapshot, kind, obj)

@@ -1,7 +1,7 @@
 """Decides which volume snapshots a stack needs before an irreversible (one-way) release, and on which nodes. Pure.
 
-A release asks for the volume snapshots as its last step before it changes the services. `backups.release_snapshots` takes
-them, or ends the release.
+A *release* is one deployment of a stack. It asks for the volume snapshots as its last step before it changes the services.
+`backups.release_snapshots` takes them, or ends the release.
 """
 
 from collections.abc import Iterator
@@ -94,4 +94,7 @@ def _nodes_with_current_files(snapshot: Snapshot, volume: str) -> list[types.Nod
 
 def _check_node_is_ready(node: types.Node, volume: str) -> None:
     if node.status.state != types.NODE_STATE_READY:
-        raise Unavailable(f'node "{node_name(node)}" is down, so it cannot take a snapshot of the volume {volume}')
+        raise Unavailable(
+            f'node "{node_name(node)}" is down, so it cannot take a snapshot of the volume {volume}; '
+            "repeat when the node is back"
+        )

@@ -1,7 +1,7 @@
 """Checks that a team's prefixes do not cover the name of an image that other services pull from Docker Hub.
 
-Otherwise the members could publish an image of that name. It would replace Docker Hub's image at the next deployment of
-those services.
+A team owns the stacks and images whose names begin with one of its *prefixes*. Without this check, its members could
+publish an image of that name in the swarm. It would replace Docker Hub's image at the next deployment of those services.
 """
 
 from swarm.basics.errors import InUse

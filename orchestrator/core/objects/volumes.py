@@ -1,8 +1,9 @@
 """Checks new, changed and removed declarations of volumes. A declaration stores a volume's options on the managers.
 
-A mount may use a volume that was never declared. `Mount.declared` refers to the declaration that existed when the
-service was created, or when its tasks last changed. If a later declaration or the mount has options, the next tasks
-would get other storage. So that declaration is refused while a service uses the name.
+A mount may use a volume that was never declared. If such a volume is declared later, and the declaration or the mount has
+driver options, the service's next tasks would get other storage. So that declaration is refused while a service uses the
+name. (`Mount.declared` refers to the declaration that existed when the service was created, or when its tasks last
+changed.)
 
 A volume with copies or backups has a *primary node*, whose files are in use.
 """
@@ -85,5 +86,6 @@ def check_one_primary_node(snapshot: Snapshot, name: str) -> None:
     if len(primaries) > 1:
         nodes = " and ".join(sorted(map(snapshot.nodes.name_of, primaries)))
         raise FailedPrecondition(
-            f'the volumes "{name}" on {nodes} are different ones; this works only if a single node has the volume'
+            f'the volumes "{name}" on {nodes} are different ones, each with its own files; '
+            "this works only if a single node has the volume"
         )

@@ -2,7 +2,8 @@
 
 If the node has no room, the task may still get the place of its predecessor in the slot. Then it starts after its predecessor
 has stopped (desired state READY), even if the service's tasks should start first. Only in that place may it use the memory
-that the host reserves (`reserve`). A node's *tally* counts its tasks and free resources.
+that the host reserves (`reserve`). A node's *tally* counts its tasks and free resources. *Generic resources* are Docker's
+name for devices such as GPUs.
 """
 
 from collections.abc import Callable, Iterable
@@ -79,9 +80,10 @@ class Assigner:
         return None
 
     def _was_planned_with_main_task(self, task: Task, found: NodeTally) -> bool:
-        """Whether this is a sidecar that may skip the node's checks, because they included it when its main task was placed.
+        """Whether this is a sidecar whose needs were already checked on this node, when its main task was placed there.
 
-        It may not if it avoids a service there, or if its predecessor still holds the generic resources that it needs."""
+        Returns False anyway if the node runs a service that the sidecar must avoid (`--avoid`), or if the generic
+        resources that it needs are not free yet."""
         partner = self.snapshot.tasks.get(task.partner_id)
         is_listed = partner is not None and task.revision_id in partner.sidecars
         if not is_listed or found.conflicting_services(task.service_name, self.demand.avoid):
@@ -131,7 +133,7 @@ class Assigner:
         free_memory = max(0, found.memory_bytes + held.memory_bytes)
         if wanted.nano_cpus > found.nano_cpus + held.nano_cpus or wanted.memory_bytes > free_memory:
             return False
-        if found.choose_generic_resources(wanted, self._pod_resources(other)) is None:
+        if found.choose_generic_resources(wanted, self._generic_resources_of_task_and_sidecars(other)) is None:
             return False
         if found.conflicting_services(task.service_name, self.demand.avoid):
             return False
@@ -141,7 +143,7 @@ class Assigner:
             return False
         return all(found.host_ports.get(key, other.id) == other.id for key in port_keys(task.host_ports))
 
-    def _pod_resources(self, task: Task) -> list[GenericResource]:
+    def _generic_resources_of_task_and_sidecars(self, task: Task) -> list[GenericResource]:
         """The generic resources that the task and its sidecars hold."""
         sidecars = (sidecar_task(self.snapshot, id_, task) for id_ in sidecar_revisions_of(self.snapshot, task))
         return [resource for each in (task, *sidecars) if each is not None for resource in each.resources]

@@ -1,8 +1,8 @@
 """Resolves the deadlock of two updates that wait for each other's nodes because of `--avoid`.
 
-An old task keeps running until its successor has a node. So if two services that avoid each other swap their nodes, or
-both get the rule while they share all nodes, neither successor is ever placed. One service then leaves one node first. The
-rule itself is never broken.
+`--avoid` keeps a service's tasks off the nodes that run another service. An old task keeps running until its successor has
+a node. So if two services that avoid each other swap their nodes, or both get the rule while they share all nodes, neither
+successor is ever placed. One service then leaves one node first. The rule itself is never broken.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -75,9 +75,9 @@ def _blocked_updates(
 
 
 def _blocking_tasks_by_node(snapshot: Snapshot, update: _BlockedUpdate, *, of: _BlockedUpdate) -> Iterator[list[Task]]:
-    """Yields one list for each node where only old tasks of `update` keep out the new task of the update `of`.
+    """Yields the old tasks of `update` that keep the new task of the other update, `of`, off a node: one list for each node.
 
-    The list has these old tasks."""
+    Nodes that this new task could not use for another reason are left out."""
     for old in update.old:
         node = snapshot.nodes[old.node_id]
         is_avoided = old.service_name in tally_node(snapshot, node).conflicting_services(

@@ -1,4 +1,4 @@
-"""Chooses the node where the tasks of a volume start with an empty volume, because its files are given up."""
+"""Chooses the node where a volume's tasks start with an empty volume, after a user has given up the volume's files."""
 
 from collections.abc import Iterator, Sequence
 
@@ -19,8 +19,8 @@ from orchestrator.core.volumes.stranded import SlotDataLocation, slot_locations_
 def node_for_empty_volume(snapshot: Snapshot, volume: Volume) -> Node | None:
     """The node on which a volume's tasks should start with an empty volume. None if no node can run them.
 
-    It prefers the node with the other data of these tasks, then one with room. Next it prefers one without their other
-    replicas or quorum members, and one without files under this volume's name."""
+    It prefers the node with the other data of these tasks, then one with room. Next it prefers one with few other replicas
+    of these services, and then one that has no volume of this name yet."""
     name, demands = volume.spec.name, demands_of_volume_users(snapshot, volume)
     places = slot_locations_of_volume(snapshot, name)
     left = {each.data.node_id for each in places}

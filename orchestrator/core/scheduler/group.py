@@ -1,12 +1,12 @@
 """Places the tasks of one revision, and brings each back to the data of its slot.
 
 `volumes.locations` says where that data is. If that node cannot run the task, a task that requires the data waits, and any
-other gets another node (`placement`). No constraint changes that. A volume with copies or backups has one primary node for
-all tasks, and the first task's node becomes it.
+other gets another node (`placement`). No constraint changes that. A volume with copies or backups has one *primary* node,
+where all its tasks run. The first task's node becomes the primary.
 
 Whatever chose the node, a task waits until the task that it replaces has stopped writing (`writers`), and until the node has
-the volume's current files (`admission`). While a restored swarm is on standby, its new nodes are *isolated*. There a task's
-outgoing connections are blocked, or it waits (`isolated_nodes`).
+the volume's current files (`admission`). Between the restore of a swarm from a backup and `swarm resume`, its new nodes are
+*isolated*. A task there either runs with its outgoing connections blocked, or waits (`isolated_nodes`).
 """
 
 from collections.abc import Generator, Iterable, Sequence
@@ -101,7 +101,7 @@ class RevisionGroup:
         return [self.new_primaries.get(volume.id, volume) for volume in found]
 
     @cached_property
-    def _why_volumes_unknown(self) -> str:
+    def _why_wait_for_volume_reports(self) -> str:
         """Why tasks with volumes must wait after a recovery of the swarm: a node has yet to report its volumes.
 
         Empty if they need not wait."""
@@ -111,7 +111,7 @@ class RevisionGroup:
 
     def _why_task_must_wait(self, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
         """Why the task may start on no node at all. `volumes` are those that have a primary node, or will get one."""
-        if message := self._why_volumes_unknown or self.writers.why_task_must_wait(task, self.spec):
+        if message := self._why_wait_for_volume_reports or self.writers.why_task_must_wait(task, self.spec):
             return Waiting(message)
         return (
             why_waits_for_old_writer(self.snapshot, task, self.spec)
@@ -197,10 +197,12 @@ class RevisionGroup:
                 return True
         if location.is_required:
             reasons = (explain_unsuitable_node(reason, refusals, self.assigner.demand) for reason in refusals.counts)
-            yield from self.assigner.leave_pending(task, self._wait_for_data_node(location, next(reasons, REMOVED)))
+            yield from self.assigner.leave_pending(
+                task, self._status_waiting_for_data_node(location, next(reasons, REMOVED))
+            )
         return location.is_required
 
-    def _wait_for_data_node(self, location: DataLocation, why: str) -> Waiting:
+    def _status_waiting_for_data_node(self, location: DataLocation, why: str) -> Waiting:
         self.wakes.append(location.awaited_until)
         return status_for_location(self.snapshot, self.spec, location, why)
 
@@ -246,6 +248,6 @@ class RevisionGroup:
         """Why the task must wait, if it was assigned to another node than the one with its anonymous volumes."""
         for location in locate_awaited_anonymous_volumes(self.snapshot, assigned, self.now):
             if location.node_id != assigned.node_id:
-                why = f"is not {self.snapshot.nodes.name_of(assigned.node_id)}, where it must run"
-                return self._wait_for_data_node(location, why)
+                why = f"is not {self.snapshot.nodes.name_of(assigned.node_id)}, where the task must run"
+                return self._status_waiting_for_data_node(location, why)
         return None

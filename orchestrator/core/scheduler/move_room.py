@@ -1,8 +1,9 @@
 """Reserves resources on the target node of a moving volume for the tasks that will follow it (`volumes.room`).
 
-While a volume is still sent, its tasks run. The reservation then keeps out only slots that also still run, such as the
-others of a drained node. A slot without a running task may take the resources, and the move is then cancelled. Once the
-move stops its tasks, the reservation keeps out all others.
+While a volume is still being copied, its tasks keep running on the old node. Until they stop, the reservation holds only
+against new tasks that can wait, because their own old tasks still run. A slot without a running task may take the
+resources, and the move is then cancelled. Once the move has stopped its tasks, the reservation holds against all other
+tasks.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,10 +1,11 @@
 """The scheduler's cache between steps, so that placing a task need not look at every node.
 
 It holds each node's *tally*, the count of its tasks and free resources, and the most recently used rankings of nodes
-(`SpreadTree`). If a node or one of its tasks changes, the next step counts this node again. A tree is updated when it
-is next used. An empty cache decides the same, only more slowly.
+(`SpreadTree`). If a node or one of its tasks changes, the next step counts this node again. A ranking is updated when it is
+next used. An empty cache decides the same, only more slowly.
 
-Small services with the same placement share a tree. Their rankings differ only in the few nodes that have their tasks.
+Services with few tasks and the same placement settings share a `SpreadTree`, because only the few nodes that have their
+tasks rank differently.
 """
 
 from collections.abc import Hashable, Iterable, Iterator
@@ -27,7 +28,7 @@ STEP = "the scheduler"
 
 
 class HeldReservation(NamedTuple):
-    """A reservation that is subtracted from a node's free resources at present, and the devices that it has got."""
+    """A reservation that is subtracted from a node's free resources at present, and the devices that it holds."""
 
     claim: SlotResourceClaim
     devices: list[GenericResource]
@@ -57,8 +58,7 @@ class NodeCache:
         self._touched.update(snapshot.tasks.nodes_with_exited(service_id))
 
     def touch_uncommitted_changes(self, snapshot: Snapshot, changes: Iterable[Change]) -> None:
-        """Marks the nodes that a round's uncommitted changes affect to be counted again. `snapshot` lacks these
-        changes."""
+        """Marks nodes to be counted again if these uncommitted changes affect them. `snapshot` does not contain the changes."""
         for change in changes:
             kind, id_ = key_of_change(change)
             if kind is kinds.SERVICE:
@@ -67,7 +67,7 @@ class NodeCache:
                 self.touch(snapshot.tasks[id_].node_id)  # a task that stops counts less
 
     def estimate_recount_size(self, snapshot: Snapshot) -> int:
-        """Roughly how much work it is to count the changed nodes again, in groups of similar tasks."""
+        """Roughly how much work it is to count the changed nodes again. Similar tasks on one node are one unit of work."""
         return sum(
             len(snapshot.tasks.count_resource_holders(node_id)) for node_id in self._node_ids_to_recount(snapshot)
         )
@@ -99,7 +99,7 @@ class NodeCache:
     def recount_on_error(self) -> Iterator[None]:
         """Makes the next step count all nodes again if the block raises an exception.
 
-        Until then the nodes may count tasks that they did not get."""
+        The block may have added tasks to the tallies that will now never be assigned."""
         try:
             yield
         except Exception:

@@ -1,7 +1,8 @@
 """Chooses nodes for tasks that are not tied to a node by their data.
 
-They spread over the suitable nodes (`spread`). The members of a quorum prefer nodes and zones without other members
-(`members`). A sidecar that is not part of a pod goes to a node with a task of the service that it joins.
+They spread over the suitable nodes (`spread`). The *members* of a *quorum*, tasks that need a majority to work as in etcd,
+prefer nodes and zones without other members (`members`). A *sidecar* runs beside a task of another service. Usually the two
+are placed together, as a *pod*. Any other sidecar goes to a node that has a task of that service.
 """
 
 from collections.abc import Collection, Iterable, Sequence

@@ -1,9 +1,9 @@
 """Decides which tasks may use the memory that a host reserves for itself. Pure.
 
-The reserve keeps further tasks off a node. But the node's tasks may have reserved that memory already, because the reserve
-came or grew after them. Their successors must still fit, or a database would never start again after a crash. So a task may
-use the reserve on the node where its slot was last, if it reserves no more memory than its predecessor. So may the task of a
-rollback, because the failed update may have lowered the reservation.
+This *reserve* keeps further tasks off a node. But the node's tasks may have been given that memory already, because the
+reserve was set or raised after they started. Their successors must still fit, or a database would never start again after a
+crash. So a task may use the reserve on the node where its slot was last, if it reserves no more memory than its
+predecessor. So may the task of a rollback, because the failed update may have lowered the reservation.
 """
 
 from dataclasses import replace

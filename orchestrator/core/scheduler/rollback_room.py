@@ -1,8 +1,9 @@
 """Reserves the resources that an update has freed until that update has ended, so that its rollback still fits.
 
-An update frees resources if its tasks reserve less than those before them, or drop a host port or a device. The update
-of a stack's service lasts as long as its release, and all services of that stack may use them. So may any other update
-that has freed resources itself, so that two updates never wait for each other.
+An update frees resources if its tasks reserve less than those before them, or drop a host port or a device. During a
+stack's *release* (one deployment of it), these resources stay reserved until the release has ended, but all services of
+that stack may use them. So may any other update that has freed resources itself, so that two updates never wait for each
+other.
 """
 
 from collections.abc import Iterator
@@ -30,7 +31,7 @@ class RollbackReservations:
 
     def reservations_to_leave_free(self, revision: ServiceRevision) -> Iterator[SlotResourceClaim]:
         """Yields the reservations for rollbacks that the tasks of this revision must leave free."""
-        if self._freed_resources and self._rollback_unit_of(revision.spec) not in self._freed_resources:
+        if self._freed_resources and self._rollback_scope_of(revision.spec) not in self._freed_resources:
             yield from (claim for _, claims in sorted(self._freed_resources.items()) for claim in claims)
 
     @cached_property
@@ -39,20 +40,20 @@ class RollbackReservations:
         for service in self._undoable_services():
             with self.faults.guard(STEP, kinds.SERVICE, service.id):
                 if claims := list(resource_claims_for_rollback(self.snapshot, service)):
-                    found.setdefault(self._rollback_unit_of(service.spec), []).extend(claims)
+                    found.setdefault(self._rollback_scope_of(service.spec), []).extend(claims)
         return found
 
     def _undoable_services(self) -> Iterator[Service]:
         """The services whose updates may still be undone."""
         yield from self.snapshot.services.updating()
-        for stack, served in self._stacks_in_release.items():
+        for stack, served in self._stacks_with_unfinished_release.items():
             for service in self.snapshot.services.in_stack(stack):
                 has_ended = service.update_status.state and service.update_status.state not in IN_PROGRESS
                 if has_ended and any(edit.release > served for edit in service.edits):
                     yield service
 
     @cached_property
-    def _stacks_in_release(self) -> dict[str, int]:
+    def _stacks_with_unfinished_release(self) -> dict[str, int]:
         """The stacks with an unfinished release, each with the number of its last release that was deployed
         successfully."""
         releases = self.snapshot.releases
@@ -62,7 +63,7 @@ class RollbackReservations:
             for name in stacks
         }
 
-    def _rollback_unit_of(self, spec: ServiceSpec) -> tuple[str, str]:
+    def _rollback_scope_of(self, spec: ServiceSpec) -> tuple[str, str]:
         """Names what a rollback would undo: the service's whole stack during a release, or else the service alone."""
         stack = spec.labels.get(STACK_LABEL, "")
-        return ("stack", stack) if stack in self._stacks_in_release else ("service", spec.name)
+        return ("stack", stack) if stack in self._stacks_with_unfinished_release else ("service", spec.name)

@@ -9,7 +9,8 @@ Among the nodes with equally few tasks of the revision, those with free memory c
 all replicas on one node.
 
 Nodes that run other services with the same volumes come first, because the data is there. Nodes with services that
-should stay apart from this one come last. After that, volumes with copies prefer the node of the others in their stack.
+should stay apart from this one come last. After that, a task whose volumes have copies prefers the node with its stack's
+other such volumes, so that they fail over together.
 
 If the revision keeps failing on a node, each failure adds one to that node's number of tasks. Otherwise a broken node
 would attract all tasks: they exit there at once, so the node always looks empty. But failures weigh no more than that.

@@ -5,8 +5,9 @@ data, `placement` chooses nodes for the others, and `assignment` gives a task it
 exited, its resources stay reserved for the slot (`successors`). Resources that a rollback would need stay reserved too
 (`rollback_room`).
 
-The main task of a pod is placed with the volumes, constraints and reservations of all its sidecars, which come first in
-the next step. Sidecars that are not part of a pod are placed last, so that the tasks that they join have nodes.
+A *pod* is a main service and its sidecars. Its main task gets a node that also suits the volumes, constraints and
+reservations of all its sidecars. The next run of the scheduler places those sidecars first. Sidecars that are not part of a
+pod are placed last, so that the tasks that they join have nodes.
 """
 
 from collections.abc import Iterable, Mapping

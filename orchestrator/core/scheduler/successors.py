@@ -1,7 +1,7 @@
 """Reserves the resources of an exited task for its successor, during one step of the scheduler (`queries.claims`).
 
-Such a reservation is a *claim*. Successors with a claim are placed first. If one finds no node even then, its claim
-ends, so that no resources stay unused for a task that cannot use them.
+The *successor* is the next task of the same slot, and its reservation is a *claim*. Successors with a claim are placed
+first. If one finds no node even then, its claim ends, so that no resources stay unused for a task that cannot use them.
 """
 
 from collections.abc import Iterable, Sequence
@@ -59,7 +59,7 @@ class SuccessorReservations:
     def release_reservations(self, tasks: Iterable[Task]) -> None:
         """Frees the resources that are reserved for these tasks, just before they are placed.
 
-        A pod's reservation stays until its old sidecars have stopped."""
+        If the old task had sidecars, the reservation stays until these have stopped too."""
         for task in tasks:
             if task.id in self.held and self.held[task.id].claim.is_whole:
                 self.cache.release_reservation(self.held.pop(task.id))

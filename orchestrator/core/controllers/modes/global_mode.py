@@ -51,7 +51,7 @@ class Global(Mode):
         active, paused = _count_suitable_nodes(snapshot, service)
         suitable = active + sum(any(map(is_wanted, tasks)) for _, tasks in snapshot.tasks.slots(service.id, paused))
         if any(parse_constraint(text).key == HOST_NAME for text in constraints_of(snapshot, service.spec)):
-            suitable += _count_ready_nodes(snapshot, _renamed_nodes(snapshot, service))
+            suitable += _count_ready_nodes(snapshot, _renamed_nodes_keeping_tasks(snapshot, service))
         return suitable or _count_ready_nodes(snapshot, nodes_keeping_old_tasks(snapshot, service))
 
     def arrange_slots(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
@@ -62,7 +62,8 @@ class Global(Mode):
         leaving = {slot.key for slot in slots if slot.leaving}
         excluded = [slot for slot in slots if slot.current and slot.key not in allowed]
         kept = (
-            nodes_keeping_old_tasks(view.snapshot, view.service) | _renamed_nodes(view.snapshot, view.service)
+            nodes_keeping_old_tasks(view.snapshot, view.service)
+            | _renamed_nodes_keeping_tasks(view.snapshot, view.service)
             if excluded
             else ()
         )
@@ -90,7 +91,7 @@ def _count_ready_nodes(snapshot: Snapshot, node_ids: Iterable[str]) -> int:
 
 
 def _stop_slots(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
-    """Stops the tasks of these slots. A drain waits while the tasks of other nodes do not serve."""
+    """Stops the tasks of these slots. A task on a drained node keeps running while too many other tasks do not serve."""
     disruptions = DisruptionBudget(view, view.keys, view.idle)
     has_quorum = forms_quorum(view.snapshot, view.service)
     return [
@@ -121,7 +122,7 @@ def nodes_keeping_old_tasks(snapshot: Snapshot, service: Service) -> set[str]:
     return kept
 
 
-def _renamed_nodes(snapshot: Snapshot, service: Service) -> set[str]:
+def _renamed_nodes_keeping_tasks(snapshot: Snapshot, service: Service) -> set[str]:
     """The ids of the nodes that keep a current task, although their hosts were renamed and now break its constraint."""
     revision = snapshot.revisions.get(service.revision_id)
     if revision is None:
@@ -139,7 +140,8 @@ def _renamed_nodes(snapshot: Snapshot, service: Service) -> set[str]:
 def keeps_old_tasks(service: Service) -> bool:
     """Whether this is a global service that keeps its old tasks while an update fits no node.
 
-    It does not if it is stopped, or if an unfinished deployment excludes all nodes on purpose, to stop the tasks."""
+    False if the service is stopped. Also False while `stack deploy` stops its tasks on purpose, with a constraint that
+    no node meets (`UNFINISHED_DEPLOY`)."""
     is_global = mode_name(service.spec) == Global.name and not service.stopped
     is_on_purpose = UNFINISHED_DEPLOY in service.spec.task.placement.constraints
     return is_global and not is_on_purpose
@@ -148,7 +150,7 @@ def keeps_old_tasks(service: Service) -> bool:
 def _has_found_node(task: Task) -> bool:
     """Whether the task is assigned, or has a suitable node and only waits for data or an address.
 
-    An old task may hold that data or address, so it must not wait for this task."""
+    The second case counts because an old task may hold that data or address. If the old task waited, neither could proceed."""
     is_refused = cause_of(task.status) == TASK_CAUSE_NO_SUITABLE_NODE
     return task.status.state >= TASK_STATE_ASSIGNED or (is_unplaceable(task) and not is_refused)
 

@@ -1,9 +1,10 @@
 """Jobs have tasks that run to completion.
 
-`controllers.runs` starts the runs of a job. Each run has its own slots. A slot is done when one of its tasks is
-COMPLETE. Until then, failed tasks are restarted according to the restart policy. A run ends when every slot is done or is no
-longer restarted. A change of the job's spec starts a new run instead of a rolling update. If the job has a schedule, the
-current run continues. Its running tasks stay, and tasks that start later have the new spec. So a change can repair a run.
+A *run* is one execution of a job; `controllers.runs` starts them. Each run has its own slots. A slot is done when one of
+its tasks is COMPLETE. Until then, failed tasks are restarted according to the restart policy. A run ends when every slot is
+done or is no longer restarted. A change of the job's spec starts a new run instead of a rolling update. If the job has a
+schedule, the current run continues. Its running tasks stay, and tasks that start later have the new spec. So a change can
+repair a run.
 """
 
 from abc import abstractmethod

@@ -5,7 +5,8 @@ because another slot would not find that data. Scaling down first stops tasks th
 the nodes with the most tasks of the service (`scheduler.spread`), then the highest slot numbers. A service with volumes always
 stops the highest slots, because the lowest have its oldest data.
 
-An ordered service adds a slot only when all lower ones are ready, and stops the highest only when the one before has stopped.
+An *ordered* service changes one slot at a time. It adds a slot only when all lower ones are ready. It scales down from the
+highest slot, and each must have stopped before the next one does.
 """
 
 from collections.abc import Iterator, Sequence
@@ -75,8 +76,8 @@ def _slots_have_data(view: ServiceView) -> bool:
 def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lacking: int) -> SlotArrangement:
     """Creates tasks for `lacking` more slots, with the lowest free numbers. A slot whose old task is stopping waits."""
     stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
-    if not _reuses_slot_numbers(view):
-        busy |= {slot.key for slot in slots if slot.leaving and not _may_leave_data(view, slot)}
+    if not _waits_to_reuse_slot_numbers(view):
+        busy |= {slot.key for slot in slots if slot.leaving and not _may_stopping_task_leave_data(view, slot)}
     awake = filterfalse(view.idle.__contains__, count(view.first_awake_slot))
     missing = islice(filterfalse(busy.__contains__, awake), lacking)
     due = _next_slot_of_ordered_service(missing, claimed) if view.service.spec.ordered else missing
@@ -85,13 +86,13 @@ def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lac
     return SlotArrangement(created, claimed)
 
 
-def _reuses_slot_numbers(view: ServiceView) -> bool:
+def _waits_to_reuse_slot_numbers(view: ServiceView) -> bool:
     """Whether a new task waits for a slot whose task is stopping, instead of taking a higher number."""
     runs_once = view.never_overlaps_tasks or any(is_singleton(each.spec) for each in view.sidecars)
     return view.service.spec.ordered or runs_once or keeps_data(view.spec_with_sidecars)
 
 
-def _may_leave_data(view: ServiceView, slot: Slot) -> bool:
+def _may_stopping_task_leave_data(view: ServiceView, slot: Slot) -> bool:
     return any(
         task.status.changed_directories or may_leave_anonymous_data(view.snapshot, task) for task in slot.leaving
     )

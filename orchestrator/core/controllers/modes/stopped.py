@@ -3,7 +3,8 @@
 "Stopped" is a field of the service, not of its spec. Otherwise an update that sends a whole spec would start the service by
 accident. It is not "0 replicas" either: the number of replicas is kept, and global services can be stopped too.
 
-A restore stops services with a lease, which its client renews. If the client is gone, the leader starts them again.
+A restore from a backup stops services only until a deadline, which its client keeps postponing. If the client is gone, the
+deadline passes, and the leader starts them again.
 """
 
 from collections.abc import Sequence
@@ -41,14 +42,14 @@ def shorten_grace_for_restore(view: ServiceView, slots: Sequence[Slot]) -> list[
 
 
 def restore_stop_expires_at(service: Service) -> float | None:
-    """The wall-clock time at which a service starts again that a restore from a backup has stopped.
+    """The wall-clock time at which the leader starts a service again, if a restore from a backup has stopped it.
 
     The restore's client keeps postponing this time while it works. None if no restore has set such a time."""
     return seconds_of(service.restore_stop.until) or None
 
 
 def with_stopped(service: Service, stopped: bool) -> Service:
-    """A copy of the service that is stopped or started. It no longer records that a restore has stopped it."""
+    """A copy of the service that is stopped or started, as `stopped` says. The deadline of a restore is cleared."""
     changed = copy_of(service)
     changed.ClearField("restore_stop")
     if service.stopped != stopped:

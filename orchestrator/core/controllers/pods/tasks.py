@@ -1,7 +1,8 @@
 """Gives each task of a pod's main service one task of each sidecar.
 
-A sidecar task's *partner* is the main task that it runs beside. The sidecar is created when its partner has a node,
-starts when the partner may, and stops with it. If it exits, it restarts in the same pod, by its own restart policy.
+A *pod* is a main service and its sidecars. A sidecar task's *partner* is the main task that it runs beside. The sidecar is
+created when its partner has a node, starts when the partner may, and stops with it. If it exits, it restarts in the same
+pod, by its own restart policy.
 
 A sidecar that is added to a running pod, or that already ran before the services formed a pod, is listed in
 `Task.sidecars` only once it is healthy. So it causes neither a restart nor an outage.
@@ -61,7 +62,7 @@ def _is_placed(task: Task) -> bool:
 def _adopt_sidecar_task(task: Task, partner: Task) -> Decision:
     """Records `partner` as the main task of a sidecar task that has none yet.
 
-    The sidecar may have joined any main task, so it takes that task's slot number."""
+    Such a task started before the services formed a pod, beside any main task. So it takes that task's slot number."""
     adopted = copy_of(task)
     adopted.partner_id, adopted.slot, adopted.canary = partner.id, partner.slot, partner.canary
     return Decision((Update(adopted),))
@@ -77,7 +78,7 @@ def _reconcile_sidecar_task(view: ServiceView, task: Task, partner: Task) -> Dec
     if revision_id != task.revision_id or (is_live(task) and must_stop):
         return Decision((stop_task(task), _create_sidecar_task(view, partner, revision_id)))
     if is_ended(task):
-        at = _restart_at(view.snapshot, task)
+        at = _sidecar_restart_time(view.snapshot, task)
         if at is None or at > view.now:
             return Decision((), at)
         failures = failures_in_a_row(task) if exited_by_itself(task) else 0
@@ -87,7 +88,7 @@ def _reconcile_sidecar_task(view: ServiceView, task: Task, partner: Task) -> Dec
     return Decision()
 
 
-def _restart_at(snapshot: Snapshot, task: Task) -> float | None:
+def _sidecar_restart_time(snapshot: Snapshot, task: Task) -> float | None:
     revision = snapshot.revisions.get(task.revision_id) or snapshot.services[task.service_id]
     return restart_at(task, snapshot.tasks.in_slot(task.service_id, slot_key(task)), revision.spec.task.restart)
 
@@ -112,17 +113,17 @@ def update_sidecar_lists(state: ServiceState, slots: list[Slot]) -> Iterator[Cha
         for task in slot.current:
             if not task.sidecars and not state.sidecars:
                 continue
-            if is_live(task) and (wanted := list(_required_sidecar_revisions(state, task))) != list(task.sidecars):
+            if is_live(task) and (wanted := list(_sidecar_revision_ids_to_list(state, task))) != list(task.sidecars):
                 changed = copy_of(task)
                 changed.sidecars[:] = wanted
                 yield Update(changed)
 
 
-def _required_sidecar_revisions(state: ServiceState, partner: Task) -> Iterator[str]:
+def _sidecar_revision_ids_to_list(state: ServiceState, partner: Task) -> Iterator[str]:
     listed = sidecar_revisions_of(state.snapshot, partner)
     for sidecar in state.sidecars:
         task = sidecar_task(state.snapshot, sidecar.id, partner)
-        if task is not None and is_ended(task) and _restart_at(state.snapshot, task) is None:
+        if task is not None and is_ended(task) and _sidecar_restart_time(state.snapshot, task) is None:
             continue  # for example a command that only sets up the network
         if sidecar.id in listed:
             yield listed[sidecar.id].id

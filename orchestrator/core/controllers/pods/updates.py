@@ -1,8 +1,8 @@
 """A *pod*, a main service and its sidecars, has one update with the settings of the main service.
 
 A task of the main service is outdated if it lists an old revision of a sidecar, so `controllers.updates` replaces whole pods.
-A changed sidecar also has an update status, for its users and its release. All changed services complete together, roll back
-together, or pause together.
+A changed sidecar also has an update status of its own, so that commands and releases can follow its progress. All changed
+services complete together, roll back together, or pause together.
 """
 
 from collections.abc import Iterator

@@ -2,10 +2,11 @@
 
 A *group* is a set of volumes on one node that must move together. An `Owner` names a slot by service id and number.
 
-* A drained node that is up loses every volume that may move (`volumes.departures`), whenever a target has room for its tasks.
+* Every volume that may move (`volumes.departures`) leaves a drained node that is up, whenever a target has room for its tasks.
 * A task's volumes move if its constraints exclude their node, or if they are on several nodes. But no other slot may
-  use that data. A directory of the host never moves, so the volumes of its slot come to it.
-* A task whose node has no room takes its volumes to one that has, if they have no files, as after `volume promote --empty`.
+  use that data. A directory of the host never moves, so the volumes of its slot move to that host.
+* If a task's node is full and its volumes are empty, they move to a node with room. That can happen after
+  `volume promote --empty`.
 
 The volumes that tasks use all begin to move at once, so that their targets keep room for them. The node itself limits
 how many it sends at a time. Volumes that no task needs are queued, and only MAX_IDLE_MOVES groups of them move at a
@@ -131,10 +132,11 @@ class VolumeEvictions:
         self._rooms = FreeResources(self.snapshot, self._users)
 
     def decide(self, faults: Faults) -> None:
+        """Begins the moves that drains, constraints and full nodes call for, and collects them in `changes`."""
         for node in sorted(self.snapshot.nodes.drained(), key=lambda each: each.id):
             if node.status.state == NODE_STATE_READY:
                 with faults.guard(STEP):
-                    self._drain_node(node)
+                    self._move_volumes_off_drained_node(node)
         waiting = (task for task in self.snapshot.tasks.unplaced() if may_need_volume_move(self.snapshot, task))
         for owner in sorted({(task.service_id, task.slot) for task in waiting if task.slot}):
             with faults.guard(STEP):
@@ -162,7 +164,7 @@ class VolumeEvictions:
                 roomy = filter(MoveTargets(snapshot, self._users, group, self._rooms).is_valid_target, snapshot.nodes)
                 self._try_begin_move(group, min(roomy, key=lambda each: each.id, default=None))
 
-    def _drain_node(self, node: Node) -> None:
+    def _move_volumes_off_drained_node(self, node: Node) -> None:
         """Begins to move the volumes off a drained node.
 
         Volumes that no service mounts are examined only when the queue reaches them, because a node may have
@@ -172,13 +174,13 @@ class VolumeEvictions:
         names = [name for name in volume_names_on(self.snapshot, self._users, node) if name not in gone]
         unused = {name: moving_volume(self.snapshot, name, node) for name in names if not self._users.mounts(name)}
         room = self.max_idle_moves - sum(not volume_report_of(node, each).problem for each in unused.values() if each)
-        room = self._drain_volumes(node, [name for name in names if name not in unused], room)
+        room = self._move_named_volumes_off_node(node, [name for name in names if name not in unused], room)
         queue = sorted((name for name, moving in unused.items() if not moving), key=lambda name: (name in left, name))
         while queue and room > 0:
             next_ones, queue = queue[:room], queue[room:]
-            room = self._drain_volumes(node, next_ones, room)
+            room = self._move_named_volumes_off_node(node, next_ones, room)
 
-    def _drain_volumes(self, node: Node, names: Sequence[str], room: int) -> int:
+    def _move_named_volumes_off_node(self, node: Node, names: Sequence[str], room: int) -> int:
         """Begins to move these volumes off a drained node.
 
         `room` is how many groups of volumes that no task needs may still begin to move. Returns what is left of that
@@ -280,7 +282,7 @@ def _has_other_primary_node(snapshot: Snapshot, name: str, node: Node) -> bool:
 
 
 def _awaits_data(task: Task) -> bool:
-    """Whether a replicated service's task is pending because of where its data is."""
+    """Whether a replicated service's task is pending, because it cannot start on the node that has its data."""
     return bool(task.slot) and task.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(task)
 
 

@@ -5,7 +5,7 @@ A volume's *primary* is the node whose files are in use. A move has these steps:
 1. The target node (`next_node_id`) gets a copy while the tasks run.
 2. The primary compares the checksums of that copy with its own. It skips this if it shuts down, or if it is *unfit*,
    that is, its disk or tunnels do not work.
-3. If the target still has room for the tasks, they stop (`leaving_since`), those of slow services first (`stopping`).
+3. If the target still has room for the tasks, they stop (`leaving_since`), those with long grace periods first (`stopping`).
    Meanwhile the primary's *lease*, its permission to run them, is still renewed (`keeps_lease`), unless the node is lost
    or unfit.
 4. The primary sends the rest. When the target reports a complete copy (`settled`), it becomes the primary.
@@ -122,7 +122,7 @@ def continue_volume_move(snapshot: Snapshot, volume: Volume, node: Node, now: fl
         if _must_keep_serving(snapshot, node, [volume, *together], now):
             primary.ClearField("stopping_first")
             return now + HOLD_CHECK_INTERVAL
-        return _stop_tasks(snapshot, volume, node, together, now)
+        return _stop_next_services_for_move(snapshot, volume, node, together, now)
     return _finish_move(snapshot, volume, node, target, now=now, waited=waited)
 
 
@@ -153,7 +153,8 @@ def _copy_reported_labels(volume: Volume, node: Node) -> None:
 def _must_keep_serving(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
     """Whether the tasks of these volumes must keep serving for now, because other slots are out of service.
 
-    This applies in a drain, when constraints exclude the node, and to members of a quorum. Other moves do not wait."""
+    This applies in a drain, when constraints exclude the node, and to tasks that need a majority to work, as in etcd. Other
+    moves do not wait."""
     is_drain = node.spec.availability == AVAILABILITY_DRAIN
     is_evicted = is_drain or not all(_meets_constraints_of_services(snapshot, volume, node) for volume in volumes)
     return any(
@@ -173,7 +174,9 @@ def _tasks_using_volume(snapshot: Snapshot, volume: Volume, node_id: str) -> Ite
             yield task
 
 
-def _stop_tasks(snapshot: Snapshot, volume: Volume, node: Node, together: Sequence[Volume], now: float) -> float:
+def _stop_next_services_for_move(
+    snapshot: Snapshot, volume: Volume, node: Node, together: Sequence[Volume], now: float
+) -> float:
     """Stops the next services that use a volume which is ready to move. Returns when to decide again.
 
     Services with long grace periods stop first. `leaving_since` is set when the remaining ones can stop together."""

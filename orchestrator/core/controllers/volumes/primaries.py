@@ -60,7 +60,7 @@ VOLUMES_STEP = "the controller of volumes"
 
 @dataclass
 class VolumePrimaries:
-    """Decides in each round which node has the files of each volume in use, and begins and continues moves.
+    """Chooses each volume's primary node in each round of the control loop, and begins and continues moves.
 
     It also times how long each volume has been leaving its node. A new leader starts without any timers."""
 
@@ -169,7 +169,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
 
     Returns when to decide again, as wall-clock time.
 
-    `waited`: the seconds for which the volume has certainly been leaving its primary."""
+    `waited` is the seconds since this leader first saw that the volume is leaving its primary."""
     primary = volume.home
     if not primary.node_id:
         if node_id := find_first_primary(snapshot, volume):

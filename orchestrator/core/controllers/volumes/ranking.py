@@ -17,8 +17,9 @@ from orchestrator.core.volumes.users import VolumeSlotIndex
 def best_target_node(snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGroup, rooms: FreeResources) -> Node | None:
     """The node to which a group of volumes should move, or None if no node may get it.
 
-    It prefers the node with the other volumes of these tasks, then one apart from the other members of their quorum and
-    their other replicas, then the one with the newest copy, and then the one with the fewest volumes."""
+    A group is a set of volumes that must move together. It prefers the node that has the other volumes of the same tasks,
+    then the one with the fewest other replicas of these services or of their quorum (as in etcd), then the one with the
+    newest copy, and then the one with the fewest volumes."""
     targets, leaving = (
         MoveTargets(snapshot, users, group, rooms),
         [(user.service.id, user.slot) for user in group.users],

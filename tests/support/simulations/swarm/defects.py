@@ -70,7 +70,7 @@ DEFECTS = {
     "one-way-is-forgotten": Defect(
         rules.WAY_BACK, 12, [(ReleaseHistory, "find_one_way_release_since", _returning(None))]
     ),
-    "secret-of-update-is-removed": Defect(rules.WAY_BACK, 15, [(in_use, "_is_updating", _NEVER)]),
+    "secret-of-update-is-removed": Defect(rules.WAY_BACK, 15, [(in_use, "_has_unfinished_update", _NEVER)]),
     "older-request-undoes-repair": Defect(
         rules.NOTHING_OLDER,
         10,

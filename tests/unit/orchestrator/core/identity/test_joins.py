@@ -125,7 +125,7 @@ def test_the_allocator_avoids_the_networks_of_hosts(networks: list[str], subnets
 def test_a_user_may_take_a_part_of_a_summary_route_but_no_network_of_a_host() -> None:
     snapshot = described(swarm(), "m1", host_networks=["10.0.0.0/8", "10.5.0.0/16"])
     assert create_network(snapshot, types.NetworkSpec(name="a", subnet="10.6.0.0/24"), ids=lambda: "a")
-    with pytest.raises(InvalidArgument, match=r'would hide 10.5.0.0/16, a network of node "m1"'):
+    with pytest.raises(InvalidArgument, match=r'overlaps 10.5.0.0/16, a network of node "m1"'):
         create_network(snapshot, types.NetworkSpec(name="a", subnet="10.5.3.0/24"), ids=lambda: "a")
 
 
