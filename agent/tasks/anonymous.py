@@ -9,6 +9,8 @@ before or after the task was ready. The managers use that to decide whether the 
 If the image has files at the path, each task starts with those files, and inherits nothing. When such a task has stopped,
 the node renames a written volume to a name with a timestamp. Only a rollback uses that volume again.
 
+A *target* is a mount's path in the container. Replicas are *interchangeable* if there are several, and each starts empty.
+
 All names follow from the task and the path. So the node can repeat a scan at any time, also after a power cut.
 """
 
@@ -94,8 +96,8 @@ class AnonymousVolumeScanner:
     def restore_from_status(self, status: types.TaskStatus) -> None:
         """Restores what an earlier agent process recorded in `status`.
 
-        If that process missed when the task became ready, all writes are treated as made after the start. So they are
-        kept."""
+        If that process did not record when the task became ready, all writes are treated as made after that time, so that
+        they are kept."""
         for each in status.anonymous_volumes:
             self._reported.setdefault(each.target, deepcopy(each))
             if each.name:
@@ -123,7 +125,7 @@ class AnonymousVolumeScanner:
     def record_ready_time(self, *, is_ready: bool) -> None:
         """Records that the task has just opened a port or passed its check.
 
-        If `is_ready` is false, the task did neither in time. Then all its writes are treated as made after the start."""
+        If `is_ready` is false, the task did neither in time. Then all its writes are treated as made after it was ready."""
         self._ready_time = file_time() if is_ready else 0.0
         self.request_scan()
 
@@ -132,7 +134,9 @@ class AnonymousVolumeScanner:
         self._scan_requested.set()
 
     def request_scan_after_write(self, target: str) -> bool:
-        """Makes `scan_repeatedly` scan the volumes again. Returns whether the caller may stop reporting writes to `target`."""
+        """Makes `scan_repeatedly` scan the volumes again, because the task has written to the one at `target`.
+
+        Returns True if further writes there cannot change the result, so that the caller may stop watching that volume."""
         self.request_scan()
         target = normpath(target)
         return target in self._reported and (
@@ -148,7 +152,7 @@ class AnonymousVolumeScanner:
             try:
                 await self.scan()
             except (OSError, SwarmError) as error:  # the scan after its exit tries again
-                log.warning("task %s: its anonymous volumes cannot be examined: %s", self._container.id, error)
+                log.warning("task %s: its anonymous volumes cannot be checked for data now, and are checked again at its exit: %s", self._container.id, error)
                 return
             took = clock.monotonic() - began
             yield
@@ -229,10 +233,10 @@ class AnonymousVolumeScanner:
         return (each for each in files if is_data_file(f"{target}/{each.path}", is_database=facts.is_database))
 
     async def _classify_writes(self, facts: TaskFacts, volume: AnonymousVolume) -> None:
-        """Sets `volume.writes`, which says whether the task wrote the data during its start or afterwards.
+        """Sets `volume.writes`, which says whether the task wrote the data before or after it became ready.
 
-        A task without a check or an expected port may never signal readiness. Until that is known, its writes are
-        provisionally reported as made after the start."""
+        A task without a check or an expected port may never signal that it is ready. While the node waits for that signal,
+        it provisionally reports the task's writes as made after it was ready."""
         store, task, name, target, since = self._store, facts.task, volume.name, volume.target, self._ready_time
 
         def has_file(is_wanted: Callable[[FoundFile], bool]) -> bool:

@@ -1,4 +1,4 @@
-"""Runs the health check of one task, and starts the wait for its readiness (`readiness`) with the right start timeout."""
+"""Runs the health check of one task, and sets up the wait until it can take requests (see the module `readiness`)."""
 
 from collections.abc import Callable
 from functools import partial
@@ -41,7 +41,7 @@ class CheckedTask(Protocol):
 
 
 class TaskNetwork(Protocol):
-    """The ports and addresses that `TaskChecks` looks up in the node's assignments."""
+    """Looks up for `TaskChecks` on which ports a task should listen, and the address of a task of its old revision."""
 
     def expected_ports_of(self, task: types.Task) -> ExpectedPorts: ...
 

@@ -1,4 +1,4 @@
-"""Finds running tasks that do not listen where their routes or published ports lead.
+"""Finds running tasks that do not listen on a port to which an HTTP route or a published port forwards.
 
 The node reports only these tasks, so healthy tasks cost the managers nothing. The managers decide what is a problem: only
 they know that a task of an earlier revision is reached at another port.
@@ -42,7 +42,7 @@ class ExpectedPorts:
         return is_routable and not closed_targets(listeners, self.published)
 
     def most_relevant_listeners(self, listeners: Sequence[types.Listener]) -> list[types.Listener]:
-        """The listeners that fit into a report. Those on routed and published ports come first."""
+        """At most MAX_LISTENERS of the listeners, for a report. Those on routed and published ports come first."""
         ranked = sorted(listeners, key=lambda each: (each.port not in self.routed, each.port not in self.published))
         return ranked[:MAX_LISTENERS]
 
@@ -62,7 +62,9 @@ def expected_ports_of(task: types.Task, mirror: Mirror) -> ExpectedPorts:
 
 
 def tasks_with_expected_ports(mirror: Mirror) -> Iterator[tuple[str, ExpectedPorts]]:
-    """Yields the id and the expected ports of each task that should listen."""
+    """Yields the id and the expected ports of each task that should run, and has an HTTP route or a published port.
+
+    Omits tasks that may serve a port with firewall rules in place of a socket."""
     for task in mirror.tasks.values():
         spec = mirror.spec_of(task)
         if spec is not None and task.desired_state == types.TASK_STATE_RUNNING and not may_forward_ports(spec):

@@ -11,8 +11,8 @@ The node restores a snapshot only if the task cannot have confirmed a write to a
 network namespace, no user entered it, and no other container had its volumes. Some of this evidence is only in memory. So
 after a restart of the agent or the host, the node reports the files as changed, and leaves them as they are.
 
-An undeclared service may also roll back if it has only added files. Another service of its release may be the one that
-fails, so the node compares the files repeatedly while the task runs.
+An undeclared service may also roll back if it has only added files. The failure of another service that is deployed with it
+can cause that rollback, so the node compares the files repeatedly while the task runs.
 """
 
 import asyncio
@@ -73,7 +73,8 @@ class DataChangeTracker:
     def resume_after_agent_restart(self, spec: types.ServiceSpec | None, recorded: types.TaskStatus) -> None:
         """Finds out whether an earlier agent process may have started the task.
 
-        A power cut may have left an older record. But no database starts before all snapshots are on the disk."""
+        The `recorded` status alone does not prove that the task never started, because a power cut may have lost a later
+        one. A missing snapshot of a database proves it, because no database starts before all its snapshots are on the disk."""
         templates = () if spec is None else written_volumes(spec)
         names = self._volumes_with_earlier_data(
             in_slot(each, self._task.service_name, self._task.slot) for each in templates
@@ -152,8 +153,9 @@ class DataChangeTracker:
     async def _take_snapshots(
         self, snapshots: dict[str, str], wait_for_old_task: Callable[[], Awaitable[None]]
     ) -> None:
-        """Copies each volume to its snapshot's name, with the old task stopped and the volume's other users frozen at the
-        end.
+        """Takes the snapshots, whose names are given by volume.
+
+        For the last part of the copy, the old task is stopped and other containers that use the volumes are paused.
 
         A database does not start without its snapshots, so an error is raised. An undeclared service starts, and its status
         reports the error."""
@@ -220,7 +222,7 @@ class DataChangeTracker:
     def will_compare_files(self, status: types.TaskStatus) -> bool:
         """Whether `compare_and_restore_data` will compare the files with their earlier state, which may take long.
 
-        It does if that state is known, and the task never ran or exited soon after its start. If the task has exited,
+        It does if that state is known, and the task never became ready or exited soon after. If the task has exited,
         `status` must be its final status."""
         return (bool(self._fingerprints_before) or self._files_before is not None) and has_ended_early(status)
 
@@ -259,7 +261,8 @@ class DataChangeTracker:
                 await asyncio.gather(*map(self._store.swarm.catch_up, self._snapshots))
         except (OSError, SwarmError) as error:
             log.warning(
-                "task %s: its data could not be compared or restored, and stays as the task left it: %s",
+                "task %s: its data could not be compared with the state before its start, or restored to that state, "
+                "and stays as the task left it: %s",
                 self._task.id,
                 error,
             )
@@ -275,7 +278,9 @@ class DataChangeTracker:
         return not await has_sent_data(self._namespace)
 
     def _is_only_volume_user(self) -> bool:
-        """Whether no other container has had the volumes since their snapshots, and no user has entered this one."""
+        """Whether only this task's program can have used the volumes since their snapshots.
+
+        That is so if no other container has mounted them, and no user has entered the container, as with `exec` or `cp`."""
         own, store = self._task.id, self._store
         is_sole_user = all(
             store.sole_users.get(name) == own and {*store.users(name)} <= {own} for name in self._snapshots
@@ -296,7 +301,7 @@ def data_outcome(
     """Decides what becomes of the files of a task that has ended early. RESTORED means that the node must restore them.
 
     `may_differ` is false if the files are known to be as before the start. `is_undoable` says that the snapshots cover
-    all changes, and that the task cannot have confirmed a write."""
+    all changes, and that no client can have seen them."""
     if not may_differ:
         return types.DATA_OUTCOME_UNCHANGED
     if is_undoable and task.upgrade.restores and final.state != types.TASK_STATE_COMPLETE:

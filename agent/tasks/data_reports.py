@@ -47,7 +47,7 @@ class ReportedTask(Protocol):
 
 
 class TaskDataReporter:
-    """Adds to one task's status what the task has written, and which snapshots and anonymous volumes it has."""
+    """Adds to one task's status where the task has written data, and which snapshots and anonymous volumes it has."""
 
     def __init__(
         self,
@@ -84,9 +84,9 @@ class TaskDataReporter:
                 self._upgrade.resume_after_agent_restart(worker.spec, worker.status)
 
     def handle_new_assignment(self, task: types.Task) -> None:
-        """Rescans the anonymous volumes if the task becomes one of several interchangeable replicas, or stops being one.
+        """Rescans the anonymous volumes if the task becomes one of several replicas that start empty, or stops being one.
 
-        Call this before the worker stores `task`."""
+        That changes how the task's writes are classified. Call this before the worker stores `task`."""
         if task.is_interchangeable != self._worker.task.is_interchangeable:
             self._anonymous.request_scan()
 
@@ -116,11 +116,10 @@ class TaskDataReporter:
         await self._writes.start_watching(launch)
 
     async def take_snapshots(self, main: TaskLaunch, first: TaskLaunch, wait_for_old_task: WaitForOldTask) -> None:
-        """Takes the volume snapshots and file fingerprints that the managers ask for, and waits until the old task has
-        stopped.
+        """Takes the snapshots and checksums of the data that the managers ask for, and waits until the old task has stopped.
 
-        `first` is the container that runs next: a `pre_start` step, or `main`. Call this when it has been created. Raises
-        SwarmError."""
+        `main` is the task's own container. `first` is the one that runs next: a `pre_start` step, or `main`. Call this when
+        `first` has been created. Raises SwarmError."""
         await self._snapshots.take_snapshots(self._worker.task, main.spec, wait_for_old_task)
         await (
             self._upgrade.record_data_before_start(main, first, wait_for_old_task)
@@ -146,14 +145,16 @@ class TaskDataReporter:
         )
 
     async def check_only_added_files(self) -> None:
-        """Checks whether a new version has only added files.
+        """Checks whether a new version has only added files to the data. The old version can then still use that data.
 
         Call this before the task is reported as running, because the managers may decide on a rollback at once."""
         if self._upgrade is not None:
             await self._upgrade.check_only_added_files()
 
     def review_writes(self) -> None:
-        """Classifies the task's writes again. Call this when its open ports change: they may show that it is a database."""
+        """Decides again which of the task's writes are data.
+
+        Call this when its open ports change: they may show that it is a database, whose logs are data too."""
         self._writes.review_writes()
 
     def prepare_for_restart(self) -> None:
@@ -181,7 +182,9 @@ class TaskDataReporter:
             await worker.update_status(self._upgrade.add_to_status(worker.status), urgent=True)
 
     async def _track_last_write_until_ready(self) -> None:
-        """Watches the writes of a task whose start timeout can fail it, because each write of data restarts that timeout."""
+        """Records when the starting task last wrote data, because each write restarts its start timeout.
+
+        Does nothing for a task that cannot fail by that timeout."""
         worker = self._worker
         is_timed = worker.task.expected.has_deadline or self.has_upgrade
         if worker.spec is not None and is_timed and not has_no_start_timeout(worker.task):
@@ -194,7 +197,9 @@ class TaskDataReporter:
                 await worker.update_status(status, urgent=True)
 
     async def _record_ready_time(self) -> None:
-        """Tells the anonymous volumes when the task first opens a port or passes its check."""
+        """Records when the task first opens a port or passes its check.
+
+        The scanner of anonymous volumes needs that time, to tell the writes of the task's start from later ones."""
 
         def has_passed_check() -> bool:
             status = self._worker.status

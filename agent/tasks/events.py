@@ -115,7 +115,7 @@ class Exited:
 
 @dataclass(frozen=True)
 class NotRestarted:
-    """The node did not restart the task in place, because a leader is reachable and will replace the task."""
+    """The node did not restart the task's container itself, because a leader is reachable and will replace the task."""
 
 
 @dataclass(frozen=True)
@@ -130,7 +130,7 @@ class BecameUnhealthy:
 
 @dataclass(frozen=True)
 class BecameReady:
-    """The task can take requests: it has opened its ports and passed its readiness check, or may run without."""
+    """The task can take requests: it has opened its ports and passed its readiness check, as far as it must."""
 
     is_checked: bool = False  # it has passed a readiness check
     remark: str = ""  # a problem that does not keep the task from being reported as running
@@ -189,8 +189,9 @@ Event = (
 
 @dataclass(frozen=True)
 class Report:
-    """Record the task's new status, then send it to the managers. An `urgent` one is sent at once, and not with the next
-    batch."""
+    """Record the task's new status, then send it to the managers.
+
+    An `urgent` status is sent at once, and not with the next batch."""
 
     state: types.TaskState.ValueType
     message: str = ""
@@ -218,7 +219,7 @@ class Start:
 
 @dataclass(frozen=True)
 class Restart:
-    """Start the exited container again in place, if no leader is reachable.
+    """Start the exited container again as the same task, if no leader is reachable to replace the task.
 
     Leads to Started, StartFailed or NotRestarted. `outcome` reports the exit, and is sent only if there is no restart."""
 
@@ -232,8 +233,9 @@ class WatchExit:
 
 @dataclass(frozen=True)
 class WatchHealth:
-    """Run the health check. Leads to BecameHealthy or BecameUnhealthy at each change. `known_healthy`: the task was
-    healthy before the agent restarted."""
+    """Run the health check. Leads to BecameHealthy or BecameUnhealthy at each change.
+
+    `known_healthy` says that the task was healthy before the agent restarted."""
 
     known_healthy: bool = False
 
@@ -270,7 +272,7 @@ class ReleaseRootfs:
 
 @dataclass(frozen=True)
 class Forget:
-    """Remove the task's record and its log."""
+    """Move the task's log to the archive, and remove all else that the node has stored about the task."""
 
 
 Command = (

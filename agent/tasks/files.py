@@ -43,7 +43,7 @@ def mount_secrets_tmpfs(directory: Path) -> None:
         if not directory.is_mount():
             mounting.mount_memory(directory)
     except OSError as error:
-        raise InternalError(f"memory for secrets cannot be mounted at {directory}: {error.strerror}") from error
+        raise InternalError(f"the tmpfs for secrets and configs cannot be mounted at {directory}: {error.strerror}") from error
 
 
 async def write_secrets_and_configs(
@@ -55,8 +55,9 @@ async def write_secrets_and_configs(
 ) -> None:
     """Writes the container's secrets and configs into `directory`, named 0, 1, 2 … in the order of `files_of`.
 
-    Also stores the masks that hide the secrets in `masked` from the task's output. Raises Unavailable if content did
-    not arrive, InvalidArgument for a bad placeholder or variable, or ResourceExhausted."""
+    Also stores which values must be hidden in the task's output: those of its secrets, and of the secrets in `masked`.
+    Raises Unavailable if the managers did not send the content, InvalidArgument for a bad placeholder or variable, or
+    ResourceExhausted."""
     contents, variables, command = await _fetch_contents(container, values, objects)
     files = [_File(reference, content) for (_, reference), content in zip(files_of(container), contents, strict=True)]
     secrets = [_File(used, (await objects.get(types.Secret, used.id, TIMEOUT)).spec.data) for used in masked]
@@ -68,7 +69,9 @@ async def write_secrets_and_configs(
 async def _fetch_contents(
     container: types.ContainerSpec, values: Values, objects: NamedObjects
 ) -> tuple[list[bytes], dict[str, str], list[str]]:
-    """The contents of the files, the values of the secret variables, and the words of a templated command."""
+    """Fetches the container's secrets and configs from the managers, and fills in their placeholders.
+
+    Returns the contents of the files, the environment variables that come from secrets, and the command if it is a template."""
     secrets = [(await objects.get(types.Secret, used.id, TIMEOUT)).spec for used in container.secrets]
     configs = [(await objects.get(types.Config, used.id, TIMEOUT)).spec for used in container.configs]
     environment = dict(entry.partition("=")[::2] for entry in container.env)
@@ -96,7 +99,7 @@ async def _fetch_contents(
 
 
 def _contents_by_target(references: Iterable[types.FileReference], specs: Iterable[types.FileSpec]) -> dict[str, bytes]:
-    """The contents by the names that placeholders use: the target of each file, or else its name."""
+    """The contents of secrets or configs, by the name that a template uses for each: its `target`, or else its own name."""
     return {used.target or used.name: spec.data for used, spec in zip(references, specs, strict=True)}
 
 
@@ -128,5 +131,5 @@ def _write_files(
             path.chmod(mode_of(file.reference))
     except OSError as error:
         if is_disk_full(error):
-            raise ResourceExhausted("this node has no memory left for the service's secrets and configs") from error
+            raise ResourceExhausted("this node has no memory left for the service's secrets and configs; make them smaller, or use another node") from error
         raise

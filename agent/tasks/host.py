@@ -35,7 +35,7 @@ class TaskCounters:
     def drop_unused(self, present: Container[ServiceKey]) -> None:
         """Drops the counters of services without a task on this node.
 
-        They would otherwise accumulate, because each rehearsal of a release creates services with new names."""
+        They would otherwise accumulate, because each trial of a release on a clone of a stack creates services with new names."""
         for counter in (self.failed_probes, self.oom_kills):
             for service in [each for each in counter if each not in present]:
                 del counter[service]
@@ -54,7 +54,7 @@ class NetworkGate(Protocol):
 
 
 class StatusSink(Protocol):
-    """Takes the statuses of tasks to the managers."""
+    """Sends the statuses of tasks to the managers."""
 
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         """Sends a status to the managers. `urgent` skips the batch delay."""

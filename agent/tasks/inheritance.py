@@ -1,9 +1,9 @@
 """Decides which volumes of earlier tasks a task mounts in place of new anonymous volumes.
 
 An anonymous volume with data outlives its task under a *lasting name*, which names its service and slot. The managers list
-the volumes that a task *inherits* in `Task.inherited`. After a rollback, that list may have volumes that the slot had
-stopped using, and that have other names. This module renames those for the task's slot. `anonymous` watches the volumes
-afterwards.
+the volumes that a task *inherits* in `Task.inherited`. After a rollback, that list may include volumes that the slot had
+stopped using, and that lack its lasting names. This module renames those, so that the task mounts them. The module
+`anonymous` watches the volumes afterwards.
 """
 
 from collections.abc import Iterable, Iterator
@@ -38,7 +38,7 @@ class AnonymousVolumeChoice:
 async def reclaim_volumes_after_rollback(
     task: types.Task, volumes: Iterable[settings.VolumeMount], store: VolumeStore
 ) -> None:
-    """Renames each inherited volume whose name is not one of the task's slot, so that the task mounts it.
+    """Renames each inherited volume that lacks a lasting name of the task's slot, so that the task mounts it.
 
     Only a rollback inherits such volumes. Raises SwarmError."""
     inherited = inherited_volumes_by_target(task)
@@ -59,7 +59,7 @@ async def reclaim_volumes_after_rollback(
                     await store.change_on_disk(store.rename, name, new)
         except OSError as error:
             raise ResourceExhausted(
-                f"the anonymous volume {name} of an earlier task cannot be mounted again: {error}"
+                f"the anonymous volume {name} of an earlier task cannot be renamed for use by this task: {error}"
             ) from error
 
 

@@ -1,4 +1,8 @@
-"""What a task adds to the engine's start sequence: its image pull, the swarm's networks, declared volumes and secrets."""
+"""Creates the container of a task: pulls its image, and gives it the swarm's networks, volumes and secrets.
+
+The base class `Launch` has the steps that tasks share with standalone containers. A *sidecar* joins the network of another
+container, its *partner*. A *pod* is a task with its sidecars. A *placeholder* is a template such as `{{.Task.Slot}}`.
+"""
 
 import asyncio
 import re
@@ -53,10 +57,10 @@ PATH_POLL = 2.0
 class TaskLaunch(Launch):
     """The steps that create a task's container, as far as they differ from those of a standalone container.
 
-    `post` gets the current step and what delays it. `find_partner` looks up the container whose network a sidecar joins."""
+    `post` is called with each progress report. `find_partner` looks up the container whose network a sidecar joins."""
 
     owner = ContainerOwner.TASK
-    missing_source = "create it there or constrain the placement"
+    missing_source = "create it there, or constrain the service to nodes that have it"
     missing_device = "constrain the service to nodes that have it"
 
     def __init__(
@@ -83,8 +87,9 @@ class TaskLaunch(Launch):
 
     @asynccontextmanager
     async def hold_image(self) -> AsyncIterator[Image]:
-        """Pulls the task's image from a node or a registry, reports the progress, and keeps it from being pruned in the
-        block."""
+        """Pulls the task's image from a node or a registry, and reports the progress.
+
+        The image cannot be pruned until the `with` block ends."""
         container, images = self.spec.container, self.backends.images
 
         async def credentials() -> Iterable[types.LoginSpec]:
@@ -220,7 +225,7 @@ class TaskLaunch(Launch):
     async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
         """Creates a volume if it is missing, with the options that the managers store for it.
 
-        If the managers have chosen other files for the volume, as after a failover, it first puts those into use."""
+        If the managers have chosen another copy of the volume, as after a failover, this first switches the volume to it."""
         objects, volumes = self._host.objects, self.backends.volumes
         if volume.declared:
             spec = await self._volume_spec_of(volume)
@@ -239,7 +244,9 @@ class TaskLaunch(Launch):
             volumes.swarm.changed()
 
     async def provide_host_path(self, subject: str, path: Path, target: str, *, create: bool = False) -> None:
-        """Prepares a bind mount's source, but first waits while a directory with an earlier task's data is missing."""
+        """Prepares a bind mount's source.
+
+        First waits until each host directory with an earlier task's data exists, because its disk may not be mounted yet."""
         for each in self._task.expected_directories:
             expected = Path(expanded(each, self._placeholder_values()))
             while not await host_files.examined(subject, expected.is_dir, self.backends.mount_timeout):
@@ -258,7 +265,7 @@ class TaskLaunch(Launch):
     async def wait_for_path(self, loss: Loss) -> None:
         """Reports that a host path with data is missing, and waits before the next check.
 
-        The task does not fail, because its successor could start empty on another node."""
+        The task waits and does not fail, because a replacement could start on another node, without the data."""
         if loss != self._reported_loss:
             self._reported_loss, problem = loss, loss.problem(self._host.node().hostname)
             self._post(PrepareProgress(problem, f"{problem}; {loss.advice}", cause=types.TASK_CAUSE_AWAITS_PATH))

@@ -9,7 +9,8 @@ The order of report and cleanup matters. If a task exits by itself, the machine 
 so that DNS names and virtual IPs stop pointing to it. If the managers stop a task, the machine cleans up first. So after
 SHUTDOWN its container is gone and others can use its addresses.
 
-A task that has run may restart in place (`restarts`). Its exit is then not reported, and its observed state stays RUNNING.
+While no leader is reachable, the node may restart an exited task *in place*, with the same id (see `restarts`). Its exit is
+then not reported, and its observed state stays RUNNING.
 
 A (phase, event) pair that is neither in the table nor in `_IGNORED` is a bug, and raises.
 """
@@ -70,7 +71,7 @@ def is_stop(desired: types.TaskState.ValueType) -> bool:
 
 
 def is_final(state: types.TaskState.ValueType) -> bool:
-    """Whether this observed state is final."""
+    """Whether this observed state means that the task has ended for good: COMPLETE, FAILED, SHUTDOWN and so on."""
     return state >= types.TASK_STATE_COMPLETE
 
 
@@ -105,20 +106,20 @@ class TaskMachine:
         if handler is None:
             if (self.phase, type(event)) in _IGNORED:
                 return []
-            raise AssertionError(f"a task that is {self.phase.value} cannot handle {event}")
+            raise AssertionError(f"bug: a task in the phase {self.phase.value} cannot handle the event {event}")
         commands = handler(self, event)
         for command in commands:
             if isinstance(command, Report):
-                assert command.state >= self.state, f"observed state would go back: {self.state} to {command}"
+                assert command.state >= self.state, f"bug: the task's state would go back from {self.state}: {command}"
                 self.state = command.state
         self._assert_invariants()
         return commands
 
     def _assert_invariants(self) -> None:
         if self.phase in (Phase.RESTARTING, Phase.STOPPING, Phase.CLEANING):
-            assert self._outcome is not None, f"a task that is {self.phase.value} has an outcome"
+            assert self._outcome is not None, f"bug: a task in the phase {self.phase.value} lacks its final report"
         if self.phase is Phase.DONE:
-            assert is_final(self.state), "a task that is done was reported as finished"
+            assert is_final(self.state), "bug: a task is done, but has reported no final state"
         if self.phase is Phase.RUNNING:
             assert self.state == types.TASK_STATE_RUNNING
 
@@ -316,7 +317,7 @@ class TaskMachine:
     # ------------------------------------------------------------------------------------------------------ stopping
 
     def _store_desired_state(self, event: DesiredChanged) -> list[Command]:
-        """Only stores the new desired state. The task is starting, stopping or finished, so there is nothing to do now."""
+        """Only stores the new desired state. A starting task acts on it after its start; any other is stopping or finished."""
         self.desired = event.desired
         return []
 

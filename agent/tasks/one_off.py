@@ -24,7 +24,8 @@ class AwaitedClient:
         try:
             await asyncio.wait_for(self._attached.wait(), ATTACH_TIMEOUT)
         except TimeoutError:
-            raise DeadlineExceeded(f"no client attached within {ATTACH_TIMEOUT:g} s") from None
+            raise DeadlineExceeded(f"the command was not started, because no client attached within {ATTACH_TIMEOUT:g} s; "
+                "repeat `swarmctl service run`") from None
         finally:
             self._attached = None
 
@@ -35,6 +36,6 @@ class AwaitedClient:
         The task starts if the block succeeds. Raises FailedPrecondition."""
         attached, self._attached = self._attached, None
         if attached is None:
-            raise FailedPrecondition("the task does not wait for a client; repeat `swarmctl service run`")
+            raise FailedPrecondition("cannot attach: the task is not waiting for a client; repeat `swarmctl service run`")
         yield
         attached.set()

@@ -1,7 +1,8 @@
 """Treats a task and its sidecars (`Task.sidecars`, `Task.partner_id`) as one unit on this node, called a pod.
 
-The main task reports for the whole pod: it is ready only while all its sidecars are ready. The pod's shared volumes are
-named after its first task. They stay as long as a restarted task may reuse them.
+The main task reports for the whole pod: it is ready only while all its sidecars are ready. A task that replaces an exited
+main task may continue its pod. So the pod's shared volumes are named after its first task, and stay as long as such a
+replacement may reuse them.
 """
 
 import asyncio
@@ -80,8 +81,9 @@ class PodReadiness:
         await self._sidecars_ready.wait()
 
     def resume(self, *, is_ready: bool, is_checked: bool) -> None:
-        """Starts to track a task that is RUNNING already. `is_checked` says that the task has its own readiness
-        check."""
+        """Starts to track the pod's readiness for a task that is RUNNING already, as after a restart of the agent.
+
+        `is_checked` says that the task has its own readiness check."""
         self.has_begun = True
         self._own = events.BecameReady(is_checked=is_checked) if is_ready or not is_checked else None
         self._posted = self._own if is_ready else None

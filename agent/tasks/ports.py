@@ -1,8 +1,8 @@
 """Decides whether a new task listens on the ports that it should. Pure.
 
-The managers say whether a task must open the ports of its routes, or the ports of the task that it replaces. In the
-second case, a release may change its ports on purpose. So other ports are accepted once they have been open for a
-while. Fewer ports are accepted when the start timeout is over.
+The managers say which ports a task must open: those to which its service's HTTP routes forward, or those of the task that it
+replaces. In the second case, a release may change its ports on purpose. So other ports are accepted once they have been open
+for a while. Fewer ports are accepted when the start timeout is over.
 
 In a service's first deployment, only the deployment waits for the published ports. The task serves meanwhile, because a
 port may be closed on purpose, and other services may need its other ports.
@@ -28,7 +28,10 @@ def open_ports(listeners: Iterable[types.Listener]) -> list[int]:
 
 
 def _should_check_ports(task: types.Task, spec: types.ServiceSpec) -> bool:
-    """False for jobs, for tasks that may forward ports by firewall rules, and for those without a network or start timeout."""
+    """Whether the node should wait for the task to open its ports.
+
+    It does not for a job, for a task without a network or a start timeout, and for one that may serve a port with firewall
+    rules in place of a socket."""
     return not (is_job(spec) or may_forward_ports(spec)) and bool(start_timeout(spec) and task.attachments)
 
 
@@ -68,7 +71,7 @@ class AwaitedPorts:
 
     @classmethod
     def for_first_deployment(cls, task: types.Task, spec: types.ServiceSpec, expected: ExpectedPorts) -> AwaitedPorts:
-        """The routed and published ports for which a service's first deployment waits. None in later deployments."""
+        """The routed and published ports for which a service's first deployment waits. Empty in later deployments."""
         return (
             cls(expected.routed | expected.published)
             if task.expected.is_first and _should_check_ports(task, spec)
@@ -82,7 +85,9 @@ class AwaitedPorts:
         return sorted(port for port in ports if not accepts(listeners, port, self.address))
 
     def find_closed_port(self, listeners: Sequence[types.Listener]) -> ClosedPort | None:
-        """The lowest awaited port that is closed. None if all are open, or if those of the task's older routes are."""
+        """The lowest awaited port that is closed. None if all are open.
+
+        Also None if the task has opened the ports of the routes in its own revision, which may be older than the service's."""
         closed = self._closed_ports(self.ports, listeners)
         if not closed or (self.earlier and not self._closed_ports(self.earlier, listeners)):
             return None

@@ -1,8 +1,8 @@
-"""Runs the `pre_start` steps of a task.
+"""Runs the `pre_start` steps of a task: containers that must succeed, one after another, before its own container starts.
 
 A step runs under the id of the task, in place of its container. So it has the task's network, log, limits and volume leases,
 and the task's clean-up removes it. Steps run before the task is STARTING, and leave no record: after a restart of the agent
-they begin again. If a restarted pod reuses its shared volumes, it skips the steps that filled them.
+they begin again. If a restarted pod (a task with its sidecars) reuses its shared volumes, it skips the steps that filled them.
 """
 
 import asyncio
@@ -33,11 +33,13 @@ class StepFailed(FailedPrecondition):
 
 
 class StepLaunch(TaskLaunch):
-    """The steps that create the container of a `pre_start` step."""
+    """Creates the container of one `pre_start` step."""
 
     @asynccontextmanager
     async def hold_image(self) -> AsyncIterator[Image]:
-        """Holds the step's image, but omits the image's `VOLUME`s. Their names would collide with the container's."""
+        """Pulls the step's image, and keeps it from being pruned until the `with` block ends.
+
+        Omits the image's `VOLUME`s, because they would get the same names as the main container's anonymous volumes."""
         async with super().hold_image() as image:
             yield replace(image, config=replace(image.config, volumes=()))
 
@@ -50,7 +52,7 @@ class StepLaunch(TaskLaunch):
 def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) -> types.ServiceSpec:
     """The service spec with which a `pre_start` step runs. The step gets the same volumes as the main container.
 
-    Named volumes keep their declarations. Anonymous volumes are matched by their mount targets."""
+    A named volume gets the same options as there. An anonymous volume is shared if both mount one at the same path."""
     made, own = as_service(spec, step), spec.task.container.mounts
     positions = {mount.target: position for position, mount in enumerate(own)}
     declared = {mount.source: mount.declared for mount in own}

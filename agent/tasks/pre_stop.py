@@ -38,11 +38,11 @@ async def run_pre_stop(hook: types.PreStop, container: Container, backends: Back
             await backends.sleep(seconds_of(hook.sleep))
         for result in results:
             if result.exit_code:
-                log.warning("%s: its pre-stop hook failed with code %d", container, result.exit_code)
+                log.warning("%s is stopped although its pre-stop hook failed with code %d", container, result.exit_code)
     except TimeoutError:
-        log.warning("%s: its pre-stop hook did not finish within %g s", container, grace_period)
+        log.warning("%s is stopped although its pre-stop hook did not finish within %g s", container, grace_period)
     except (SwarmError, OSError) as error:
-        log.warning("%s: its pre-stop hook failed: %s", container, error)
+        log.warning("%s is stopped although its pre-stop hook failed: %s", container, error)
     return max(MIN_GRACE_AFTER_HOOK, grace_period - (backends.clock.monotonic() - began))
 
 
@@ -57,7 +57,8 @@ async def drain_connections(
 ) -> None:
     """Waits until no connection to the task is in use, at most for the grace period.
 
-    `show` gets a remark about a long wait, and "" when that is over. The wait ends at once if `may_drop` returns True."""
+    If the wait is long, `show` is called with a remark for the task's status, and with "" at the end. The wait ends at once
+    if `may_drop` returns True."""
     clock = host.backends.clock
     began, is_shown = clock.monotonic(), False
     for wait in DRAIN_POLLS.delays(rng):
@@ -78,5 +79,5 @@ async def _is_in_use(task_id: str, host: TaskHost) -> bool:
     try:
         return await host.data_plane.connections(task_id) > 0
     except SwarmError as error:
-        log.warning("task %s is stopped without waiting for its connections: %s", task_id, error)
+        log.warning("task %s is stopped without waiting for its connections, because they cannot be counted: %s", task_id, error)
         return False

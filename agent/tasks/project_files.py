@@ -1,7 +1,7 @@
 """Finds data that a task writes to a path at which its Compose file mounts the project directory, as in `.:/code`.
 
-The swarm omits these mounts, so the data goes to the task's root filesystem. The next task lacks it, and `status` reports
-that. The search reads the overlay's upper directory, which has only what the task has changed.
+The swarm omits these mounts, so the data goes to the task's root filesystem. The next task lacks it, and `swarmctl status`
+reports that. The search reads the upper directory of the container's overlayfs, which has only what the task has changed.
 """
 
 import asyncio
@@ -54,7 +54,9 @@ def find_written_file(rootfs: Path, path: str, since: float) -> str:
 
 
 def _data_files(top: int, path: Path) -> Iterator[tuple[Path, os.stat_result]]:
-    """Yields the files that may hold data. No link is followed, because the container can change links meanwhile."""
+    """Yields the files that may hold data below the directory with the descriptor `top`, which is `path` in the container.
+
+    No symbolic link is followed, because the container can change links meanwhile."""
     for relative, below, names, directory in os.fwalk(dir_fd=top):
         below[:] = sorted(name for name in below if holds_data(image_volume(_decode_path(path / relative / name))))
         for name in sorted(names):

@@ -7,6 +7,8 @@ A database is not stopped either, unless the user has set its timeout, because i
 It may take any time to open a port. If it listens and is still not ready, it reports an error, which fails its update.
 
 Any other program may be working on its files too. So each write of data restarts its timeout, up to a limit.
+
+A *route* forwards the HTTP requests for a domain to a service. A *first deployment* is the one that creates a service.
 """
 
 import asyncio
@@ -37,7 +39,7 @@ def task_start_timeout(task: types.Task, spec: types.ServiceSpec) -> float:
 
 
 def may_convert_without_timeout(task: types.Task, spec: types.ServiceSpec) -> bool:
-    """Whether the task may take any time to open a port: it is a database's, and its spec sets no start timeout."""
+    """Whether the task may take any time to open a port: it runs a database, and its spec sets no start timeout."""
     return has_no_start_timeout(task) and not spec.task.container.HasField("start_timeout")
 
 
@@ -111,7 +113,7 @@ class ReadinessWatcher:
     async def _wait_for_ports(self, began: float) -> tuple[str, bool]:
         """Waits until the task has opened its ports, may run without them, or has failed its start timeout.
 
-        Returns the problem with a route's port, if any, and whether the task may run."""
+        Returns a remark if the task may run although a route's port is closed, and whether the task may run."""
         known, changed_at = None, began
         while (awaited := self.awaited()) and (listeners := await self.listeners()) is not None:
             now = self.backends.clock.monotonic()
@@ -142,12 +144,12 @@ class ReadinessWatcher:
         await self.backends.sleep(min(MAX_POLL, max(MIN_POLL, age / 10)))
 
     async def _wait_for_routes(self, began: float) -> bool:
-        """Waits until the task answers its routes without a server error. Returns False if it fails its start timeout.
+        """Waits until the task answers a request for each of its routes without a 5xx status.
 
-        Only a task of an update has these checks."""
+        Returns False if the task fails because its start timeout is over. Only a task of an update has these checks."""
         while problem := await self.route_problem():
             if not self._is_timeout_over(began):
-                self._post_if_changed(events.NotReady(self._with_timeout(f"waiting for its domain to work: {problem}")))
+                self._post_if_changed(events.NotReady(self._with_timeout(f"waiting for its route check to pass: {problem}")))
             elif self._report_timeout(problem):
                 return False
             await self.backends.sleep(ROUTE_POLL)
@@ -192,7 +194,7 @@ class ReadinessWatcher:
 
     @property
     def _write_timeout_suffix(self) -> str:
-        limit = f" without a write of data, or {MAX_TIMEOUTS * self.timeout:g} s in all"
+        limit = f" since it last wrote data, or {MAX_TIMEOUTS * self.timeout:g} s in all"
         return limit if self.last_write() > -inf else ""
 
     def _post_if_changed(self, event: events.Event) -> None:
@@ -220,8 +222,8 @@ class ReadinessWatcher:
     async def watch_open_ports(self) -> AsyncIterator[list[int]]:
         """Yields the open ports of a running task whenever they change. The tasks that replace it must open the same ports.
 
-        The polling ends with the start timeout, because no later task would wait longer for a port. It slows down once a
-        port is open."""
+        The polling ends with the start timeout, because those tasks would fail if they had to open a port that takes longer.
+        It slows down once a port is open."""
         age, known = 0.0, list[int]()
         while (listeners := await self.listeners()) is not None:
             if (ports := open_ports(listeners)) and ports != known:

@@ -34,7 +34,9 @@ _WRITES = ("changed_directories", "network_directories", "written_volumes")  # f
 
 @dataclass(frozen=True)
 class TaskRecord:
-    """One task as last reported. Do not modify the status of a record."""
+    """What the agent saves about one task: its last reported status, its stop signal and its health check.
+
+    Do not modify the status of a record; replace the record."""
 
     task_id: str
     status: types.TaskStatus
@@ -121,7 +123,7 @@ class TaskRecords:
             except (OSError, ValueError, KeyError, TypeError) as error:
                 if is_host_exhausted(error):
                     raise
-                log.error("the record %s cannot be read and is ignored: %s", path, error)
+                log.error("the saved task state in %s cannot be read, so the managers' status of that task is used: %s", path, error)
                 continue
             found[record.task_id] = record
         return found
@@ -172,10 +174,10 @@ def _encode(record: TaskRecord) -> dict[str, object]:
 
 def _decode(value: dict[str, object]) -> TaskRecord:
     if value["schema"] != SCHEMA_VERSION:
-        raise ValueError(f"schema version {value['schema']} is not {SCHEMA_VERSION}")
+        raise ValueError(f"the file has schema version {value['schema']}, but this release reads only {SCHEMA_VERSION}")
     container = value["container"]
     if not isinstance(container, dict):
-        raise ValueError("container is not an object")
+        raise ValueError('the file is damaged: its field "container" is not a JSON object')
     status = types.TaskStatus(
         state=types.TaskState.Value(f"TASK_STATE_{str(value['state']).upper()}"),
         at=timestamp(_as_number(value["at"])),
@@ -221,5 +223,5 @@ def _decode_anonymous_volumes(value: dict[str, object]) -> list[types.AnonymousV
 
 def _as_number(value: object) -> float:
     if not isinstance(value, int | float):
-        raise ValueError(f"{value!r} is not a number")
+        raise ValueError(f"the file is damaged: it has {value!r} in place of a number")
     return float(value)

@@ -32,8 +32,9 @@ MAXIMUM_DELAY = 60.0  # seconds; a run of this length resets the delay
 def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: bool) -> bool:
     """Whether the task's restart policy and spec allow a restart in place.
 
-    Only the managers can count attempts and completions, restart a whole pod, and permit a task that must never run twice.
-    So a task that needs one of these is not restartable. Nor is a task with a writable bind mount."""
+    Only the managers can count restart attempts and a job's completions, restart a task together with its sidecars, and
+    permit a task that must never run twice. So a task that needs one of these is not restartable. Nor is a task with a
+    writable bind mount, which may be on a file server that its replacement uses too."""
     policy = spec.task.restart
     is_wanted = policy.condition != types.RESTART_CONDITION_NONE and (
         has_failed or policy.condition != types.RESTART_CONDITION_ON_FAILURE
@@ -47,7 +48,9 @@ def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: boo
 
 
 def _has_only_local_volumes(volumes: VolumeStore, task_id: str) -> bool:
-    """Whether all volumes of the task are local directories without a lease, so that no other node can use them."""
+    """Whether no other node can use the task's volumes.
+
+    That is so if all are local directories, and none needs a lease: the managers' expiring permission to write to it."""
     names = volumes.used_by(task_id)
     return all(map(volumes.is_directory, names)) and not any(
         map(needs_lease, filter(None, map(volumes.swarm.declared, names)))
@@ -82,7 +85,7 @@ class InPlaceRestarts:
 
         Returns the new pid, or 0 if a leader is reachable. Raises SwarmError.
 
-        `exited` is the container's view until the restart. `started_at` is the monotonic time of its last start."""
+        Clients see the container as `exited` until the restart. `started_at` is the monotonic time of its last start."""
         ran = self._backends.clock.monotonic() - started_at
         sink, again = self._host.sink, deepcopy(status)
         again.at.CopyFrom(

@@ -1,8 +1,8 @@
-"""Checks that a new task does not answer its routes with 5xx, unless the old revision does too.
+"""Checks that a new task does not answer its HTTP routes with a 5xx status, unless the old revision does too.
 
 The managers say which requests to send (`Expectation.route_checks`). The node sends them as a proxy would: from the host, to
-the tasks' addresses on the ingress network. It asks an old task each time, because a database may fail meanwhile. With the
-order `stop-first` that task is gone when the new one starts, so the node uses its last response.
+the tasks' addresses on the ingress network. It asks an old task each time, because a database that both revisions use may
+fail meanwhile. With the order `stop-first` that task is gone when the new one starts, so the node uses its last response.
 """
 
 import asyncio
@@ -57,9 +57,9 @@ def local_address(listeners: Sequence[types.Listener], port: int) -> str:
 
 
 def old_address(task: types.Task, revision_id: str, mirror: Mirror) -> str:
-    """The address of a serving task of that revision on the ingress network.
+    """The ingress network address of a task that has the revision `revision_id` and serves requests.
 
-    It prefers the same slot. Empty if there is none."""
+    Prefers the task in the same slot as `task`. Empty if there is none."""
     serving = [each for each in mirror.endpoints.values() if each.revision_id == revision_id and each.serving]
     return min(serving, key=lambda each: (each.slot != task.slot, each.task_id)).address if serving else ""
 

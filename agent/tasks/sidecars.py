@@ -1,8 +1,8 @@
 """Sidecars: tasks that use the network of another container on their node (`--network container:NAME`).
 
-That container is the sidecar's *partner*. Its network is removed when it exits. In a pod (`pods`), the managers name the
-partner, and the sidecar stops with it. A sidecar outside a pod chooses its partner, and fails when that exits. The task
-that replaces it chooses again.
+That container is the sidecar's *partner*. Its network is removed when it exits. In a *pod*, which the managers schedule as
+one unit, they name the partner, and the sidecar stops with it. A sidecar outside a pod chooses its partner, and fails when
+that exits. The task that replaces it chooses again.
 
 A file beside the sidecar's log names the partner's process, for an agent that restarts.
 """
@@ -46,8 +46,8 @@ async def wait_for_partner(
 ) -> Partner:
     """Waits until the container whose network the sidecar joins runs, and records it in a file.
 
-    Raises NotFound if no such container appears in time, and OSError. One that is starting may take any time, because it
-    has images to pull and steps to run."""
+    Raises NotFound if no such container appears in time, and OSError. There is no timeout for a container that is starting,
+    because it has images to pull and `pre_start` steps to run."""
     missing_for, has_reported = 0.0, False
     while missing_for < TIMEOUT:
         if (partner := find(name)) and partner.pid:
@@ -70,8 +70,8 @@ def least_used_partner(
 ) -> Partner | None:
     """Chooses the container that a sidecar outside a pod joins: the one that the fewest of the tasks in `siblings` use.
 
-    That container may not run yet. The sidecar must wait for it, or two sidecars would share one replica after an
-    update."""
+    `siblings` are the ids of the other replicas of the sidecar's service. The chosen container may not run yet. The sidecar
+    must wait for it, or two sidecars would share one replica after an update."""
     taken = [recorded_partner(task_id, directories) for task_id in siblings]
     return min(partners, key=lambda partner: (taken.count(partner), not partner.pid), default=None)
 

@@ -1,12 +1,14 @@
 """Takes snapshots (copies) of volumes that other tasks may use too, before a new version starts.
 
+A *release* is one update of one or more services. An *application* is a service whose replicas can share their volumes.
+
 An application gets a snapshot if that is cheap. An undeclared service (one that is not known to be a database or an
 application) gets one if there is room, and only if it shares a volume. A failed snapshot never fails the task, and
 these snapshots are never restored automatically. All tasks of one release use the same time in the snapshot's name, so
 the first task takes it for all.
 
-`data` takes the snapshots that may be restored automatically: those of databases, and of undeclared services that share
-no volume. The managers ask a task for at most one of the two kinds.
+The module `data` takes the snapshots that may be restored automatically: those of databases, and of undeclared services that
+share no volume. The managers ask a task for at most one of the two kinds.
 """
 
 import asyncio
@@ -88,7 +90,7 @@ class ReleaseVolumeSnapshots:
         return [name for name in found if name not in self._problems]
 
     async def _take_missing_snapshots(self, task: types.Task, wait_for_old_task: WaitForOldTask) -> None:
-        """Takes the snapshots that no other task of the release has taken, except those that would cost too much."""
+        """Takes the snapshots that no other task of the release has taken, except those that need too much space or time."""
         from agent.volumes.upgrades import (  # most hosts never need it
             reasons_to_skip_snapshots,
             take_application_snapshots,

@@ -51,7 +51,9 @@ class StopSequence:
         self._stop_index = 0  # the Raft index at which the managers decided to stop the task
 
     def handle_new_assignment(self, task: types.Task, index: int) -> None:
-        """Takes the managers' version of the task as of the Raft `index`. Call this before the worker stores `task`."""
+        """Notes at which Raft index the managers asked the task to stop, and whether they have shortened its grace period.
+
+        `task` is their version as of `index`. Call this before the worker stores `task`."""
         if is_stop(task.desired_state) and not is_stop(self._worker.task.desired_state):
             self._stop_index = min(task.meta.version or index, index)
         if task.has_short_grace:
@@ -66,7 +68,8 @@ class StopSequence:
         worker = self._worker
         is_announced = not is_final(worker.task.status.state)  # the managers take an orphaned task for stopped
         if not await self._host.watermark.reached(self._stop_index, is_announced=is_announced):
-            log.warning("task %s is stopped although not all nodes confirmed its withdrawal", worker.container.id)
+            log.warning("task %s is stopped although some nodes may still send it connections: not all have confirmed "
+                "its removal from their DNS and load balancers", worker.container.id)
         await self._run_hook_once()  # first, because it may be what makes the clients leave
         await drain_connections(
             worker.container.id,

@@ -6,6 +6,8 @@ that the managers still need.
 
 The *mirror* is the node's copy of its assignments. Assignments from the disk start no task, because the managers may have
 replaced it while the host was off. Such a task is *postponed* until a manager sends assignments.
+
+A *pod* is a task with its *sidecars*, which are tasks that use its network.
 """
 
 import asyncio
@@ -68,7 +70,7 @@ class TaskSupervisor:
         self._recovered = await asyncio.to_thread(self._host.records.load)
         self._found = await self._engine.found(ContainerOwner.TASK)
         if self._recovered:
-            log.info("adopting %d tasks, %d containers", len(self._recovered), len(self._found))
+            log.info("taking over %d tasks and %d containers from the previous run of the node daemon", len(self._recovered), len(self._found))
 
     def apply(self, mirror: Mirror, *, is_confirmed: bool = True) -> None:
         """Creates, updates and stops workers to match the tasks in `mirror`.
@@ -109,9 +111,10 @@ class TaskSupervisor:
                 worker.unassign()
 
     async def accept_volume_options(self) -> None:
-        """Records the options with which each volume was mounted by a task that has run, even if that task has exited.
+        """Records the volume options of all tasks that have run on this node, even if they have exited.
 
-        A later task may then mount the volume with the same options. Call this after a restart of the agent."""
+        A later task may then mount an existing volume with those options, even if it was created with others.
+        Call this after a restart of the agent."""
         volumes = self._backends.volumes
         for worker in list(self.workers.values()):
             status, spec = worker.status, worker.spec
@@ -195,9 +198,9 @@ class TaskSupervisor:
                 self._host.sink.status(task_id, worker.status, urgent=True)
 
     async def wait_for_old_writers(self, task: types.Task) -> None:
-        """Waits until the old tasks that `task` replaces as a user of a volume have stopped. Raises DeadlineExceeded.
+        """Waits for the exit of stopping tasks that must not use a volume together with `task`. Raises DeadlineExceeded.
 
-        The managers may not know those tasks, as after a restore of their state."""
+        The node checks this itself, because the managers may not know those tasks, as after a restore of their state."""
         volumes, spec = self._backends.volumes, self.workers[task.id].spec or types.ServiceSpec()
         for name, users in (await asyncio.to_thread(volumes.all_users)).items():
             if task.id not in users:
@@ -210,7 +213,8 @@ class TaskSupervisor:
                             await old.finished.wait()
                     except TimeoutError as error:
                         raise DeadlineExceeded(
-                            f"the old task {old.task_id} has not stopped, and still uses the volume {name}"
+                            f"the new task cannot start, because the old task {old.task_id} has not stopped in time, "
+                            f"and still uses the volume {name}"
                         ) from error
 
     async def _remove_leftovers_until_clean(self) -> None:
@@ -220,25 +224,25 @@ class TaskSupervisor:
             await self._backends.sleep(wait)
 
     async def _remove_leftovers(self) -> bool:
-        """Removes everything that belongs to no unfinished task. Returns whether all of it is gone."""
+        """Removes the containers, networks and files of finished and unknown tasks. Returns whether all of them are gone."""
         try:
             found = await asyncio.to_thread(self._task_ids_with_files) - self.workers.keys()
             found |= (await self._engine.found(ContainerOwner.TASK)).keys()
             found |= await self._host.data_plane.attached() | await self._backends.images.mounted()
         except (SwarmError, OSError) as error:
-            log.warning("the leftovers of tasks cannot be listed: %s", error)
+            log.warning("leftover containers and files of ended tasks cannot be listed, so they stay for now: %s", error)
             return False
         clean = True
         for task_id in sorted(found):
             worker = self.workers.get(task_id)
             if task_id not in self._postponed and (worker is None or worker.machine.finished):
-                log.info("removing the leftovers of task %s", task_id)
+                log.info("removing what is left of the container and files of the ended task %s", task_id)
                 try:
                     if worker is not None:  # its final report may still be under way
                         await worker.data.keep_anonymous_data()
                     await self._engine.remove_leftover(task_id, ContainerOwner.TASK)
                 except (SwarmError, OSError) as error:
-                    log.warning("the leftovers of task %s stay for now: %s", task_id, error)
+                    log.warning("the container or files of the ended task %s cannot be removed, and stay for now: %s", task_id, error)
                     clean = False
         return await self.remove_shared_volumes() and clean
 
@@ -255,7 +259,7 @@ class TaskSupervisor:
         try:
             await self._backends.volumes.remove_sidecar_volumes(lasting)
         except (SwarmError, OSError) as error:
-            log.warning("the shared volumes of an earlier task stay for now: %s", error)
+            log.warning("the volumes that an ended task shared with its sidecars cannot be removed, and stay for now: %s", error)
             return False
         return True
 
@@ -301,7 +305,7 @@ class TaskSupervisor:
             try:
                 await asyncio.wait_for(worker.stop_with_host(), 2 * worker.grace_period + CLEAN_UP_TIMEOUT)
             except TimeoutError:
-                log.warning("task %s has not stopped in time", worker.task_id)
+                log.warning("task %s has not stopped in time; the host's shutdown continues without waiting for it", worker.task_id)
 
         self._takes_tasks = False
         self._start_workers_without_assignments()
@@ -336,7 +340,7 @@ class TaskSupervisor:
         ]
 
     def lease_needs(self) -> dict[str, bool]:
-        """For each unfinished task that has or may have had a lease: whether it needs one now, by task id.
+        """Whether each unfinished task needs a lease now, by task id. Omits the tasks that can never have needed one.
 
         A lease is the managers' expiring permission to run a task that must never run twice."""
         tasks = (worker.task for worker in self.workers.values() if not worker.machine.finished)
@@ -406,9 +410,10 @@ class TaskSupervisor:
 def replaces_writer(
     task: types.Task, spec: types.ServiceSpec, old: types.Task, volume: str, *, is_single: bool
 ) -> bool:
-    """Whether `task` must wait for the exit of `old`, which uses the same volume. `is_single`: it allows one writer.
+    """Whether `task` must wait for the exit of `old`, which uses the same volume.
 
-    A cache or a read-only volume is no reason to wait for the old task of the same slot."""
+    It must if `old` is being removed. It also must if `old` is stopping, and either the volume allows only one writer
+    (`is_single`), or both tasks have the same slot and the volume is neither a cache nor read-only."""
     mounts = spec.task.container.mounts
     with_data = {each.source for each in shared_mounts(mounts) if holds_data(each)}
     without_data = {each.source for each in mounts} - with_data

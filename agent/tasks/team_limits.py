@@ -1,4 +1,7 @@
-"""Applies the teams' size limits to volumes, and reports which limits their services have reached on this node."""
+"""Applies the teams' size limits to volumes, and reports which limits their services have reached on this node.
+
+A *team* is a tenant of the swarm. Its limits restrict the size of each volume, and where its services may connect to.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

@@ -1,4 +1,4 @@
-"""Describes a task for the node's clients and for the log archive.
+"""Describes a task's container for commands such as `ps` and `inspect`, and for the archive that keeps its log.
 
 The `status` arguments are the agent's own, which may be newer than the managers'.
 """
@@ -21,7 +21,9 @@ _EXITED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_
 def container_view(
     task: types.Task, status: types.TaskStatus, spec: types.ServiceSpec | None, networks: Mapping[str, types.Network]
 ) -> LocalContainer:
-    """The task's container as clients see it. The container is listed once it has started, and until the task is forgotten."""
+    """The task's container as `ps` and `inspect` show it.
+
+    The container is listed once it has started, and until the node removes the task."""
     task = deepcopy(task)
     task.status.CopyFrom(status)
     view = as_container(task, spec or types.ServiceSpec(), networks)

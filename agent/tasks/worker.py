@@ -3,6 +3,9 @@
 One loop handles the events in order. Long steps (preparing, starting, waiting for the exit, health checks, draining,
 stopping) run as separate jobs that finish with an event. The clean-up cancels all jobs first. If the worker is cancelled
 because the agent process exits, the container keeps running.
+
+A *sidecar* is a task that uses the network of another container, its *partner*. A *pod* is a task with its sidecars. A
+*lease* is the managers' expiring permission to run a task, or to write to a volume.
 """
 
 import asyncio
@@ -79,8 +82,9 @@ class OtherTasks(TaskNetwork, Protocol):
 
 
 class TaskWorker:
-    """Runs one task on this node, from its assignment until nothing is left of it. Users' commands for its container come
-    here."""
+    """Runs one task on this node, from its assignment until nothing is left of it.
+
+    Also handles users' commands for the task's container, such as `stop`, `kill` and `rm`."""
 
     def __init__(
         self, task_id: str, host: TaskHost, others: OtherTasks, rng: random.Random, record: TaskRecord | None = None
@@ -141,8 +145,9 @@ class TaskWorker:
             self._post(events.Unassigned())
 
     def post_first_event(self, found: ContainerState | None) -> None:
-        """Tells the state machine that the task is new, or that an earlier agent process recorded it and left the container
-        `found`."""
+        """Posts `Assigned` for a new task, or `Recovered` for one that an earlier agent process recorded.
+
+        `found` is the state of the container that this earlier process left, if any."""
         self.data.restore_from_record()
         if not self.status.state:
             self._post(events.Assigned(self.task.desired_state))
@@ -256,7 +261,7 @@ class TaskWorker:
             self._start_job(job, failures.unhealthy_event)
 
     async def _record_and_send_status(self, reports: tuple[events.Report, ...]) -> None:
-        """Records the status after all these reports, then sends it to the managers."""
+        """Applies the reports to the task's status in order, saves the result if needed, and sends it to the managers."""
         begins_to_run = not self.status.HasField("running_since") and any(
             report.state == types.TASK_STATE_RUNNING for report in reports
         )
@@ -281,7 +286,7 @@ class TaskWorker:
                 await self._save()
         except SwarmError as error:
             # Report it anyway. A restarted agent can learn the rest from the container.
-            log.error("task %s: %s", self.task_id, error)
+            log.error("task %s: its status is sent to the managers, but not saved on this node: %s", self.task_id, error)
         self._host.sink.status(self.task_id, self.status, urgent=any(report.urgent for report in reports))
         if is_final(status.state):
             self.container.publish(self._container_view())
@@ -289,7 +294,7 @@ class TaskWorker:
     async def _prepare(self) -> None:
         """Pulls the image, runs the `pre_start` steps, creates the container without starting it, and posts Prepared."""
         if self.spec is None:
-            raise InternalError("the managers did not send the task's spec")
+            raise InternalError("the task cannot start, because the managers did not send its spec; this is a bug")
 
         if self.task.desired_state == types.TASK_STATE_READY:  # the old task stops when this one is prepared
             await self._checks.routes.query_old_tasks(self.task.expected.route_checks)
@@ -321,7 +326,7 @@ class TaskWorker:
         self._post(events.Prepared(image.digest, check is not None, launch.notices, self._checks.has_readiness))
 
     def _record_exposed_database_ports(self, image: ImageConfig) -> None:
-        """Adds the database ports that the image exposes to the status. The next report sends them to the managers."""
+        """Records in the status which well-known database ports the image exposes. The next report sends them."""
         status, exposed = deepcopy(self.status), exposed_ports(image.exposed)
         status.exposed_ports[:] = sorted(port for port in DATABASE_PORTS if (port, "tcp") in exposed)
         self.record = replace(self.record, status=status)
@@ -339,7 +344,7 @@ class TaskWorker:
         await self.data.take_snapshots(main, first, turn)
 
     async def _wait_for_lease(self) -> None:
-        """Waits for the managers' permission to run (its lease), if the task must never run twice.
+        """Waits for the task's lease. Only a task that must never run twice needs one.
 
         A task gets its lease when the older tasks have stopped, however long that takes."""
         if self.task.lease:
@@ -445,8 +450,7 @@ class TaskWorker:
     async def _clean_up(self) -> None:
         """Removes the task's container and network, and posts CleanedUp.
 
-        The removal is retried after any exception, because other tasks may get this one's addresses as soon as it has
-        finished."""
+        The removal is retried after any exception, because it must succeed before other tasks get this one's IP addresses."""
         if not is_final(self.status.state):  # otherwise the managers have freed its addresses already
             await self._wait_for_sidecars()
         await self.data.compare_and_restore_data()
@@ -458,7 +462,7 @@ class TaskWorker:
             await self.data.keep_anonymous_data()
             await self.container.release()
         except (SwarmError, OSError) as error:
-            log.warning("task %s: some of its files stay until the agent's next start: %s", self.task_id, error)
+            log.warning("task %s: some of its files cannot be removed, and stay until the node daemon's next start: %s", self.task_id, error)
 
     async def _forget_task(self) -> None:
         """Archives the task's log, and removes all that is left of the task on this node."""

@@ -1,15 +1,15 @@
 """Finds out where a task writes data: in directories of the host, and in volumes.
 
 The managers keep a slot on the node that has its data. An update or a drain may follow right after a write. So the node
-reports a change at once, and the final status lists all changes. A write to an anonymous volume only wakes `anonymous`,
-which scans the files.
+reports a change at once, and the final status lists all changes. A write to an anonymous volume only makes the module
+`anonymous` scan its files.
 
 A database's first task may write before it opens its port. So directories with only logs or similar files are recorded too.
 They are reported once the task turns out to be a database.
 
-Writes to named volumes matter in two cases. Each write of data restarts the start timeout, so a task that starts slowly
-gets a second watch. And if a service is not known to be a database or an application, its first write shows that its
-replicas must share that volume.
+Writes to named volumes matter in two cases. Each write of data restarts the start timeout, so all mounts of a task that
+starts slowly are watched until it is ready. And if a service is not known to be a database or an application, its first
+write shows that its replicas must share that volume.
 """
 
 import asyncio
@@ -55,7 +55,9 @@ class _DataMount:
 
 
 def watches_named_volumes(task: types.Task, spec: types.ServiceSpec, *, is_database: bool) -> bool:
-    """Whether the node reports the task's writes to named volumes. It does so for an undeclared, replicated service."""
+    """Whether the node reports the task's writes to named volumes.
+
+    It does so for a replicated service that is not known to be a database or an application."""
     return spec.mode.HasField("replicated") and not (is_database or task.is_application)
 
 
@@ -109,7 +111,7 @@ class TaskWriteWatcher:
         self._is_watching = True
 
     async def resume_watching(self, launch: Callable[[], Launch]) -> None:
-        """Starts to watch a container that runs already: after a restart of the agent, or a restart in place.
+        """Starts to watch a container that runs already: after the agent or the container has restarted.
 
         Also looks for the writes that happened while nothing watched."""
         if self._is_watching:
@@ -165,8 +167,9 @@ class TaskWriteWatcher:
         ]
 
     def review_writes(self) -> None:
-        """Reports the writes that only matter for a database, if the task has turned out to be one. Call this when its
-        ports change."""
+        """Reports the directories with only logs or similar files too, if the task has turned out to be a database.
+
+        Call this when the task's open ports change, because they may show that."""
         self._anonymous.request_scan()
         if self._has_database_only_directories() and self._facts().is_database:
             self._report_requested.set()
@@ -206,8 +209,7 @@ class TaskWriteWatcher:
                 yield _DataMount(str(volumes.path(name) / volume.options.subpath), volume.target, is_volume=True)
 
     async def _mounts_to_watch(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:
-        """Yields the local mounts that have no recorded write yet. Also records which directories are on file
-        servers."""
+        """Yields the local mounts that have no recorded write yet. Also records which directories are on file servers."""
         for mount in mounts:
             if mount.target in self._volumes if mount.is_volume else mount.source in self._directories:
                 continue
@@ -234,7 +236,7 @@ class TaskWriteWatcher:
     async def _first_use_time(self, mount: _DataMount) -> float | None:
         """When a task first used this host directory, if known. None for a volume.
 
-        An earlier release of the agent watched no writes. So the search includes the writes of earlier tasks."""
+        The search for missed writes goes back to that time, because an earlier release of the agent watched no writes."""
         paths = ExpectedPaths.of(self._backends.directories)
         return None if mount.is_volume or mount.name else await asyncio.to_thread(paths.first_use, Path(mount.source))
 
