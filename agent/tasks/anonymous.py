@@ -45,8 +45,8 @@ from agent.tasks.inheritance import (
     IMAGE_FILES_LABEL,
     TAKEN_BACK_LABEL,
     TARGET_LABEL,
+    anonymous_volumes_that_may_hold_data,
     inherited_volumes_by_target,
-    keepable_volumes,
 )
 
 log = logging.getLogger(__name__)
@@ -152,7 +152,11 @@ class AnonymousVolumeScanner:
             try:
                 await self.scan()
             except (OSError, SwarmError) as error:  # the scan after its exit tries again
-                log.warning("task %s: its anonymous volumes cannot be checked for data now, and are checked again at its exit: %s", self._container.id, error)
+                log.warning(
+                    "task %s: its anonymous volumes cannot be checked for data now, and are checked again at its exit: %s",
+                    self._container.id,
+                    error,
+                )
                 return
             took = clock.monotonic() - began
             yield
@@ -208,7 +212,7 @@ class AnonymousVolumeScanner:
         if others := names - labelled.keys():
             view = await self._container.inspect()
             volumes = settings.volumes_of(task_id, view.spec.task.container, settings.image_config(view))
-            for each in keepable_volumes(task_id, volumes):
+            for each in anonymous_volumes_that_may_hold_data(task_id, volumes):
                 if each.name in others and not each.read_only:
                     had_files = await asyncio.to_thread(self._began_with_image_files, each.name)
                     found[normpath(each.target)] = _TemporaryVolume(each.name, had_files)
@@ -278,7 +282,7 @@ class AnonymousVolumeScanner:
         else:
             await store.provide(task.id, types.VolumeSpec(name=name), None, is_new=False)
 
-    def _renamed_targets(self, task: types.Task) -> list[str]:
+    def _targets_with_lasting_names(self, task: types.Task) -> list[str]:
         """The mount targets of the slot's anonymous volumes that already have a lasting name on this node."""
         names = (path.name for path in self._backends.directories.volumes.glob("*.anonymous-*"))
         return [self._store.labels(name).get(TARGET_LABEL, "") for name in names if belongs_to(task, name)]
@@ -287,7 +291,7 @@ class AnonymousVolumeScanner:
         """Records for each mount target which volume with a lasting name has its data: an inherited one, or the task's own."""
         store, known, inherited = self._store, self._reported, inherited_volumes_by_target(task)
 
-        def name(target: str, name: str, *, is_unused: bool = False) -> None:
+        def record_name(target: str, name: str, *, is_unused: bool = False) -> None:
             volume = known.setdefault(target, AnonymousVolume(target=target))
             if volume.name == name:
                 return
@@ -303,11 +307,11 @@ class AnonymousVolumeScanner:
             if is_new and belongs_to(task, each.name) and exists(store.path(each.name)):
                 # A power cut may empty the list of the used volumes.
                 is_unused = target in known or (not has_stopped and each.name not in store.used_by(task.id))
-                name(target, each.name, is_unused=is_unused)
-        renamed = self._renamed_targets(task) if has_stopped else ()  # the record may be lost
+                record_name(target, each.name, is_unused=is_unused)
+        renamed = self._targets_with_lasting_names(task) if has_stopped else ()  # the record may be lost
         for target in (*known, *inherited, *renamed):
             if exists(store.path(own := lasting_name(task, target))):
-                name(target, own)
+                record_name(target, own)
 
 
 def _was_written_after(file: FoundFile, moment: float) -> bool:

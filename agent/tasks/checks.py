@@ -45,7 +45,7 @@ class TaskNetwork(Protocol):
 
     def expected_ports_of(self, task: types.Task) -> ExpectedPorts: ...
 
-    def old_address(self, task: types.Task, revision_id: str) -> str: ...
+    def address_of_old_task(self, task: types.Task, revision_id: str) -> str: ...
 
 
 class TaskChecks:
@@ -58,7 +58,9 @@ class TaskChecks:
     ) -> None:
         self._worker, self._host, self._network, self._last_write = worker, host, network, last_write
         self._backends, self._clock = host.backends, host.backends.clock
-        self.routes = RouteChecks(host.ask_route, lambda revision_id: network.old_address(worker.task, revision_id))
+        self.routes = RouteChecks(
+            host.ask_route, lambda revision_id: network.address_of_old_task(worker.task, revision_id)
+        )
         self.started_at = self._clock.monotonic()
 
     def record_start_time(self) -> None:
@@ -68,7 +70,7 @@ class TaskChecks:
         return round(self._clock.monotonic() - self.started_at)
 
     @property
-    def has_readiness(self) -> bool:
+    def must_wait_for_readiness(self) -> bool:
         """Whether the task must open a port, pass a readiness check or wait for sidecars before it is ready."""
         is_awaited = bool(self._worker.task.sidecars or self._awaited_ports() or self._first_deployment_ports())
         return self._worker.spec is not None and (is_awaited or has_check(self._spec.task.container.readiness))
@@ -118,7 +120,7 @@ class TaskChecks:
     def new_readiness_watcher(self) -> ReadinessWatcher:
         worker = self._worker
 
-        async def read() -> list[types.Listener] | None:
+        async def read_listeners() -> list[types.Listener] | None:
             known = worker.container.view.pid if worker.container.is_running else 0
             if known and (found := await self._host.listeners(known)) is not None:
                 return found  # asking the runtime would take longer than the look itself
@@ -127,7 +129,7 @@ class TaskChecks:
 
         return ReadinessWatcher(
             self._backends,
-            partial(worker.container.retry, "its ports cannot be read", read),
+            partial(worker.container.retry, "its ports cannot be read", read_listeners),
             self._awaited_ports,
             self._first_deployment_ports,
             self._find_failing_route,

@@ -98,7 +98,7 @@ class ClosedPortScanner:
         """Checks the ports once, and updates `reports`. Returns the number of tasks that were checked."""
         pids, now = self.pids(), self.clock.wall()
         expected = {task_id: ports for task_id, ports in self._expected_ports() if task_id in pids}
-        closed = await asyncio.to_thread(self._find_closed_tasks, expected, pids) if expected else {}
+        closed = await asyncio.to_thread(self._find_tasks_with_closed_ports, expected, pids) if expected else {}
         self._since = {task_id: self._since.get(task_id, now) for task_id in closed}
         reports = [
             types.ClosedTask(task_id=task_id, listeners=closed[task_id], since=timestamp(since))
@@ -116,7 +116,7 @@ class ClosedPortScanner:
             self._version, self._expected = version, list(tasks_with_expected_ports(mirror))
         return self._expected
 
-    def _find_closed_tasks(
+    def _find_tasks_with_closed_ports(
         self, expected: Mapping[str, ExpectedPorts], pids: Mapping[str, int]
     ) -> dict[str, list[types.Listener]]:
         return {

@@ -82,11 +82,11 @@ class DataChangeTracker:
         lacks_snapshot = any(
             not exists(self._store.path(each)) for each in self._snapshot_names_by_volume(names).values()
         )
-        is_unstarted = lacks_snapshot and recorded.state < types.TASK_STATE_STARTING and not self._is_undeclared
+        is_unstarted = lacks_snapshot and recorded.state < types.TASK_STATE_STARTING and not self._is_undeclared_service
         self._may_have_run = self._task.desired_state != types.TASK_STATE_READY and not is_unstarted
 
     @property
-    def _is_undeclared(self) -> bool:
+    def _is_undeclared_service(self) -> bool:
         return self._task.upgrade.is_undeclared
 
     def _volumes_with_earlier_data(self, written: Iterable[str]) -> list[str]:
@@ -119,7 +119,7 @@ class DataChangeTracker:
         if wanted := self._snapshot_names_by_volume(names):
             missing = {name: kept for name, kept in wanted.items() if not exists(self._store.path(kept))}
             # No database starts before all snapshots are on the disk.
-            self._may_have_run = not missing or (self._may_have_run and self._is_undeclared)
+            self._may_have_run = not missing or (self._may_have_run and self._is_undeclared_service)
             if not self._may_have_run:
                 await self._take_snapshots(missing, wait_for_old_task)
         await wait_for_old_task()
@@ -137,14 +137,14 @@ class DataChangeTracker:
 
     async def _record_fingerprints(self, names: Iterable[str], container: types.ContainerSpec) -> None:
         """Records fingerprints of the data files before the task starts. Raises OSError, SwarmError."""
-        binds = data_directories(container, is_database=not self._is_undeclared)
+        binds = data_directories(container, is_database=not self._is_undeclared_service)
         # Unless it is a cache, a volume holds data wherever it is mounted.
         caches = {each.source: each.target for each in container.mounts if is_cache_path(each.target)}
         places = {self._store.path(name): caches.get(name, "/volume") for name in names}
         places |= {Path(each.source): each.target for each in binds}
         known: dict[Path, str] = {}
-        if self._is_undeclared:
-            known, self._files_before = await _scan_files(places.items())
+        if self._is_undeclared_service:
+            known, self._files_before = await _fingerprint_and_list_files(places.items())
         new = map(self._store.path, self._store.anonymous_volumes_of(self._task.id))
         self._fingerprints_before = await _fingerprints(places or new, known)
         if self._namespace is not None:
@@ -164,21 +164,21 @@ class DataChangeTracker:
         store, freezer, own = self._store, self._backends.freezer, self._task.id
         names = list(snapshots)
 
-        def others() -> set[str]:
+        def other_volume_users() -> set[str]:
             return {user for name in names for user in store.users(name)} - {own}
 
         @asynccontextmanager
         async def quiesce() -> AsyncIterator[None]:
             await wait_for_old_task()
-            if not others():
+            if not other_volume_users():
                 store.sole_users.update(dict.fromkeys(names, own))
-            async with freezer.frozen(others) if freezer and others() else nullcontext():
+            async with freezer.frozen(other_volume_users) if freezer and other_volume_users() else nullcontext():
                 yield
 
         try:
             await take_snapshots(store, snapshots, quiesce, self._backends.clock)
         except (OSError, SwarmError) as error:
-            if self._is_undeclared:
+            if self._is_undeclared_service:
                 self._snapshot_problem = f"no snapshot of {', '.join(names)} was taken: {error}"
             elif isinstance(error, ResourceExhausted):
                 raise ResourceExhausted(
@@ -190,7 +190,7 @@ class DataChangeTracker:
         else:
             self._snapshots = snapshots
 
-    async def check_only_added_files(self) -> None:
+    async def check_whether_files_were_only_added(self) -> None:
         """Checks whether the task has only added files so far. After any other change, the answer stays no."""
         earlier, has_only_added = self._files_before, False
         if earlier is not None:
@@ -198,14 +198,14 @@ class DataChangeTracker:
                 has_only_added = all(
                     [(await list_data_files(*place)).only_adds_to(earlier[place]) for place in earlier]
                 )
-        self._record_only_added(has_only_added=has_only_added)
+        self._record_whether_files_were_only_added(has_only_added=has_only_added)
 
-    def _record_only_added(self, *, has_only_added: bool) -> None:
+    def _record_whether_files_were_only_added(self, *, has_only_added: bool) -> None:
         if not has_only_added:
             self._files_before = None
         self._has_only_added = self._files_before is not None
 
-    async def watch_only_added_files(self) -> None:
+    async def watch_that_files_are_only_added(self) -> None:
         """Checks repeatedly that the running task has only added files.
 
         Returns when the task has made another change, or after ADDITIONS_WATCH seconds. The status then no longer says
@@ -215,7 +215,7 @@ class DataChangeTracker:
         while self._files_before is not None and (age := clock.monotonic() - began) < ADDITIONS_WATCH:
             await asyncio.sleep(max(MIN_PAUSE, age / 20, 10 * took))
             looked_at = clock.monotonic()
-            await self.check_only_added_files()
+            await self.check_whether_files_were_only_added()
             took = clock.monotonic() - looked_at
         self._files_before, self._has_only_added = None, False
 
@@ -244,14 +244,14 @@ class DataChangeTracker:
         try:
             await self._backends.runtime.delete(self._task.id)  # a step may still run
             earlier = self._files_before or {}
-            known, inventories = await _scan_files(earlier)
-            self._record_only_added(
+            known, inventories = await _fingerprint_and_list_files(earlier)
+            self._record_whether_files_were_only_added(
                 has_only_added=all(inventories[each].only_adds_to(earlier[each]) for each in earlier)
             )
             after = await _fingerprints(before, known)
             changed = {path for path in before if after[path] != before[path]}
             is_covered = changed <= set(map(self._store.path, self._snapshots))
-            is_undoable = bool(changed) and is_covered and await self._has_confirmed_no_write()
+            is_undoable = bool(changed) and is_covered and await self._are_changes_unseen_by_others()
             outcome = data_outcome(self._task, status, may_differ=bool(changed) or not before, is_undoable=is_undoable)
             if outcome == types.DATA_OUTCOME_RESTORED:
                 await restore(self._store, self._snapshots, self._is_only_volume_user, self._backends.clock)
@@ -269,7 +269,7 @@ class DataChangeTracker:
         self._files_before = None
         return self._outcome
 
-    async def _has_confirmed_no_write(self) -> bool:
+    async def _are_changes_unseen_by_others(self) -> bool:
         """Whether it is certain that no client and no other node has seen the changed files."""
         if self._namespace is None or not self._is_only_volume_user():
             return False
@@ -309,7 +309,7 @@ def data_outcome(
     return types.DATA_OUTCOME_CHANGED
 
 
-async def _scan_files(places: Iterable[_Place]) -> tuple[dict[Path, str], dict[_Place, DataFiles]]:
+async def _fingerprint_and_list_files(places: Iterable[_Place]) -> tuple[dict[Path, str], dict[_Place, DataFiles]]:
     """Returns the fingerprint and the file inventory of each path.
 
     Each path is listed only once, because the service is down meanwhile."""

@@ -63,7 +63,7 @@ class TaskDataReporter:
         self._snapshots = ReleaseVolumeSnapshots(host.backends)
 
     @property
-    def has_upgrade(self) -> bool:
+    def tracks_data_changes(self) -> bool:
         """Whether the node must find out what the task's new version does to the service's data."""
         return self._upgrade is not None
 
@@ -138,24 +138,24 @@ class TaskDataReporter:
         """The jobs that keep the status current during one run of the container."""
         return (
             self._report_writes,
-            self._watch_only_added_files,
+            self._watch_that_files_are_only_added,
             self._track_last_write_until_ready,
             self._watch_anonymous_volumes,
             self._record_ready_time,
         )
 
-    async def check_only_added_files(self) -> None:
+    async def check_whether_files_were_only_added(self) -> None:
         """Checks whether a new version has only added files to the data. The old version can then still use that data.
 
         Call this before the task is reported as running, because the managers may decide on a rollback at once."""
         if self._upgrade is not None:
-            await self._upgrade.check_only_added_files()
+            await self._upgrade.check_whether_files_were_only_added()
 
-    def review_writes(self) -> None:
+    def reclassify_writes(self) -> None:
         """Decides again which of the task's writes are data.
 
         Call this when its open ports change: they may show that it is a database, whose logs are data too."""
-        self._writes.review_writes()
+        self._writes.reclassify_writes()
 
     def prepare_for_restart(self) -> None:
         """Prepares a new watch for writes. Call this when the container has exited, and will start again."""
@@ -163,21 +163,21 @@ class TaskDataReporter:
 
     async def _report_writes(self) -> None:
         worker = self._worker
-        await self._resume_writes()
+        await self._resume_watching_writes()
         await self._writes.report_changes(
             lambda: worker.update_status(self._writes.add_to_status(worker.status), urgent=True)
         )
 
-    async def _resume_writes(self) -> None:
+    async def _resume_watching_writes(self) -> None:
         if (spec := self._worker.spec) is not None:
             await self._writes.resume_watching(lambda: self._new_launch(spec))
 
-    async def _watch_only_added_files(self) -> None:
+    async def _watch_that_files_are_only_added(self) -> None:
         if self._upgrade is None:
             return
         worker = self._worker
         await worker.until_running()
-        await self._upgrade.watch_only_added_files()
+        await self._upgrade.watch_that_files_are_only_added()
         if worker.status.has_only_added:
             await worker.update_status(self._upgrade.add_to_status(worker.status), urgent=True)
 
@@ -186,7 +186,7 @@ class TaskDataReporter:
 
         Does nothing for a task that cannot fail by that timeout."""
         worker = self._worker
-        is_timed = worker.task.expected.has_deadline or self.has_upgrade
+        is_timed = worker.task.expected.has_deadline or self.tracks_data_changes
         if worker.spec is not None and is_timed and not has_no_start_timeout(worker.task):
             await self._writes.track_last_write_until_ready(self._new_launch(worker.spec), worker.until_running)
 
@@ -226,7 +226,7 @@ class TaskDataReporter:
                 )
             final.data = await self._upgrade.compare_and_restore_data(final)
         if worker.status.state >= types.TASK_STATE_STARTING and not is_final(worker.status.state):
-            await self._resume_writes()
+            await self._resume_watching_writes()
         await self._writes.check_writes_at_exit()
         with suppress(OSError, SwarmError):  # the worker tries again, and removes nothing if that fails
             await self.keep_anonymous_data()

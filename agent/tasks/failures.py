@@ -42,7 +42,9 @@ async def run_job(task_id: str, job: Callable[[], Awaitable[None]], fail: Callab
     except SwarmError as error:
         fail(error)
     except Exception as error:
-        log.exception("task %s: an unexpected error occurred while this node managed the task; this may be a bug", task_id)
+        log.exception(
+            "task %s: an unexpected error occurred while this node managed the task; this may be a bug", task_id
+        )
         sentence = f"the node daemon failed unexpectedly ({type(error).__name__}: {error}); its log says more"
         fail(disk_error(error, "this node", InternalError(sentence)))
 

@@ -43,7 +43,9 @@ def mount_secrets_tmpfs(directory: Path) -> None:
         if not directory.is_mount():
             mounting.mount_memory(directory)
     except OSError as error:
-        raise InternalError(f"the tmpfs for secrets and configs cannot be mounted at {directory}: {error.strerror}") from error
+        raise InternalError(
+            f"the tmpfs for secrets and configs cannot be mounted at {directory}: {error.strerror}"
+        ) from error
 
 
 async def write_secrets_and_configs(
@@ -131,5 +133,7 @@ def _write_files(
             path.chmod(mode_of(file.reference))
     except OSError as error:
         if is_disk_full(error):
-            raise ResourceExhausted("this node has no memory left for the service's secrets and configs; make them smaller, or use another node") from error
+            raise ResourceExhausted(
+                "this node has no memory left for the service's secrets and configs; make them smaller, or use another node"
+            ) from error
         raise

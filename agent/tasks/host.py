@@ -32,10 +32,10 @@ class TaskCounters:
         self.failed_probes: Counter[ServiceKey] = Counter()
         self.oom_kills: Counter[ServiceKey] = Counter()
 
-    def drop_unused(self, present: Container[ServiceKey]) -> None:
+    def drop_counters_of_absent_services(self, present: Container[ServiceKey]) -> None:
         """Drops the counters of services without a task on this node.
 
-        They would otherwise accumulate, because each trial of a release on a clone of a stack creates services with new names."""
+        They would otherwise accumulate, because each release that is tried on a clone creates services with new names."""
         for counter in (self.failed_probes, self.oom_kills):
             for service in [each for each in counter if each not in present]:
                 del counter[service]

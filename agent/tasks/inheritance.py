@@ -42,7 +42,7 @@ async def reclaim_volumes_after_rollback(
 
     Only a rollback inherits such volumes. Raises SwarmError."""
     inherited = inherited_volumes_by_target(task)
-    for volume in keepable_volumes(task.id, volumes):
+    for volume in anonymous_volumes_that_may_hold_data(task.id, volumes):
         target = normpath(volume.target)
         name = inherited[target].name if target in inherited else ""
         if (owner := owner_of_anonymous(name)) is None or belongs_to(task, name):
@@ -71,7 +71,7 @@ def choose_anonymous_volumes(
     The `pre_start` steps and the restarts of a task get the same volumes. Blocks, because it reads files."""
     choice = AnonymousVolumeChoice()
     inherited = _inherited_names_of_slot(task)
-    for volume in keepable_volumes(task.id, volumes):
+    for volume in anonymous_volumes_that_may_hold_data(task.id, volumes):
         target = normpath(volume.target)
         content = None if volume.options.no_copy else host_files.within(rootfs, volume.target)
         has_image_files = content is not None and any(each.status.st_size for each in regular_files(content))
@@ -114,7 +114,9 @@ def _inherited_names_of_slot(task: types.Task) -> dict[str, str]:
     }
 
 
-def keepable_volumes(task_id: str, volumes: Iterable[settings.VolumeMount]) -> Iterator[settings.VolumeMount]:
+def anonymous_volumes_that_may_hold_data(
+    task_id: str, volumes: Iterable[settings.VolumeMount]
+) -> Iterator[settings.VolumeMount]:
     """Yields the container's anonymous volumes that may hold data, and so may outlive the task.
 
     Omits volumes at system paths. Also omits volumes that only `pre_start` steps mount, whose names have no number."""

@@ -179,12 +179,12 @@ class TaskMachine:
         else:
             commands = self._on_started(Started(0))
         if is_stop(event.desired):
-            commands += self._on_desired_while_up(DesiredChanged(event.desired))
+            commands += self._on_desired_changed_after_start(DesiredChanged(event.desired))
         return commands
 
     # ------------------------------------------------------------------------------------------------ preparation
 
-    def _on_progress(self, event: PrepareProgress) -> list[Command]:
+    def _on_prepare_progress(self, event: PrepareProgress) -> list[Command]:
         state = max(self.state, event.state)
         return [Report(state, event.message, _truncate(event.delay), urgent=event.urgent, cause=event.cause)]
 
@@ -202,7 +202,7 @@ class TaskMachine:
         )
         return [ready] if waits else [ready, *self._start()]
 
-    def _on_rejected(self, event: PrepareFailed | StartFailed) -> list[Command]:
+    def _on_prepare_or_start_failed(self, event: PrepareFailed | StartFailed) -> list[Command]:
         return self._clean_up_then_report(
             Report(types.TASK_STATE_REJECTED, "rejected", _truncate(event.error), urgent=True, cause=event.cause)
         )
@@ -309,7 +309,7 @@ class TaskMachine:
         assert self._outcome is not None
         return self._report_then_clean_up(self._outcome.report)
 
-    def _on_desired_while_restarting(self, event: DesiredChanged) -> list[Command]:
+    def _on_desired_changed_while_restarting(self, event: DesiredChanged) -> list[Command]:
         assert self._outcome is not None
         self.desired = event.desired
         return self._clean_up_then_report(self._outcome.report) if is_stop(event.desired) else []
@@ -321,7 +321,7 @@ class TaskMachine:
         self.desired = event.desired
         return []
 
-    def _on_desired_before_start(self, event: DesiredChanged) -> list[Command]:
+    def _on_desired_changed_before_start(self, event: DesiredChanged) -> list[Command]:
         self.desired = event.desired
         if is_stop(event.desired):
             return self._cancel_before_start()
@@ -329,7 +329,7 @@ class TaskMachine:
             return self._start()
         return []
 
-    def _on_desired_while_up(self, event: DesiredChanged) -> list[Command]:
+    def _on_desired_changed_after_start(self, event: DesiredChanged) -> list[Command]:
         self.desired = event.desired
         if not is_stop(event.desired):
             return []
@@ -374,7 +374,7 @@ class TaskMachine:
             case Phase.PROBING | Phase.RUNNING | Phase.DRAINING:
                 return self._stop_now()
             case Phase.RESTARTING:
-                return self._on_desired_while_restarting(DesiredChanged(self.desired))
+                return self._on_desired_changed_while_restarting(DesiredChanged(self.desired))
             case _:  # STARTING stops after the start; the other phases are already stopping
                 return []
 
@@ -430,27 +430,27 @@ _M = TaskMachine
 _TABLE: dict[tuple[Phase, type], Callable[..., list[Command]]] = {
     (Phase.NEW, Assigned): _M._on_assigned,
     (Phase.NEW, Recovered): _M._on_recovered,
-    (Phase.PREPARING, PrepareProgress): _M._on_progress,
+    (Phase.PREPARING, PrepareProgress): _M._on_prepare_progress,
     (Phase.PREPARING, Prepared): _M._on_prepared,
-    (Phase.PREPARING, PrepareFailed): _M._on_rejected,
-    (Phase.PREPARING, DesiredChanged): _M._on_desired_before_start,
-    (Phase.READY, DesiredChanged): _M._on_desired_before_start,
+    (Phase.PREPARING, PrepareFailed): _M._on_prepare_or_start_failed,
+    (Phase.PREPARING, DesiredChanged): _M._on_desired_changed_before_start,
+    (Phase.READY, DesiredChanged): _M._on_desired_changed_before_start,
     (Phase.STARTING, DesiredChanged): _M._store_desired_state,
     (Phase.STARTING, Started): _M._on_started,
-    (Phase.STARTING, StartFailed): _M._on_rejected,
-    (Phase.PROBING, DesiredChanged): _M._on_desired_while_up,
+    (Phase.STARTING, StartFailed): _M._on_prepare_or_start_failed,
+    (Phase.PROBING, DesiredChanged): _M._on_desired_changed_after_start,
     (Phase.PROBING, BecameHealthy): _M._on_healthy,
     (Phase.PROBING, BecameUnhealthy): _M._on_unhealthy,
     (Phase.PROBING, BecameReady): _M._on_ready,
     (Phase.PROBING, NotReady): _M._on_not_ready,
     (Phase.PROBING, NeverReady): _M._on_never_ready,
     (Phase.PROBING, Exited): _M._on_exited,
-    (Phase.RUNNING, DesiredChanged): _M._on_desired_while_up,
+    (Phase.RUNNING, DesiredChanged): _M._on_desired_changed_after_start,
     (Phase.RUNNING, BecameUnhealthy): _M._on_unhealthy,
     (Phase.RUNNING, BecameReady): _M._on_ready,
     (Phase.RUNNING, NotReady): _M._on_not_ready,
     (Phase.RUNNING, Exited): _M._on_exited,
-    (Phase.RESTARTING, DesiredChanged): _M._on_desired_while_restarting,
+    (Phase.RESTARTING, DesiredChanged): _M._on_desired_changed_while_restarting,
     (Phase.RESTARTING, Started): _M._on_restarted,
     (Phase.RESTARTING, StartFailed): _M._on_not_restarted,
     (Phase.RESTARTING, NotRestarted): _M._on_not_restarted,

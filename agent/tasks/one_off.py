@@ -24,8 +24,10 @@ class AwaitedClient:
         try:
             await asyncio.wait_for(self._attached.wait(), ATTACH_TIMEOUT)
         except TimeoutError:
-            raise DeadlineExceeded(f"the command was not started, because no client attached within {ATTACH_TIMEOUT:g} s; "
-                "repeat `swarmctl service run`") from None
+            raise DeadlineExceeded(
+                f"the command was not started, because no client attached within {ATTACH_TIMEOUT:g} s; "
+                "repeat `swarmctl service run`"
+            ) from None
         finally:
             self._attached = None
 
@@ -36,6 +38,8 @@ class AwaitedClient:
         The task starts if the block succeeds. Raises FailedPrecondition."""
         attached, self._attached = self._attached, None
         if attached is None:
-            raise FailedPrecondition("cannot attach: the task is not waiting for a client; repeat `swarmctl service run`")
+            raise FailedPrecondition(
+                "cannot attach: the task is not waiting for a client; repeat `swarmctl service run`"
+            )
         yield
         attached.set()

@@ -31,7 +31,7 @@ def needs_healthy_partner(sidecar: types.ServiceSpec) -> bool:
 
 def sidecar_problem(task: types.Task, sidecars: Iterable[TaskWithStatus]) -> str:
     """Why the sidecars of a task are not all ready. Empty if they are."""
-    newest = {each.revision_id: (each, status) for each, status in sorted(sidecars, key=_created_index)}
+    newest = {each.revision_id: (each, status) for each, status in sorted(sidecars, key=_task_creation_order)}
     for revision_id in task.sidecars:
         if revision_id not in newest:
             return "waiting for a sidecar to reach this node"
@@ -46,17 +46,17 @@ def pods_to_keep(tasks: Iterable[TaskWithStatus]) -> set[str]:
 
     A pod keeps them while it runs. It also keeps them if its last task exited without a request to stop, because that task
     may be restarted."""
-    tasks = sorted(tasks, key=_created_index)
+    tasks = sorted(tasks, key=_task_creation_order)
     newest = {(task.service_id, task.slot): (task, status) for task, status in tasks if not task.run}
-    restartable = {pod_id(task) for task, status in newest.values() if not _was_stopped(status)}
+    restartable = {pod_id(task) for task, status in newest.values() if not _was_stopped_on_request(status)}
     return restartable | {pod_id(task) for task, status in tasks if not is_final(status.state)}
 
 
-def _was_stopped(status: types.TaskStatus) -> bool:
+def _was_stopped_on_request(status: types.TaskStatus) -> bool:
     return status.state == types.TASK_STATE_SHUTDOWN and cause_of(status) != types.TASK_CAUSE_HOST_RESTARTED
 
 
-def _created_index(reported: TaskWithStatus) -> int:
+def _task_creation_order(reported: TaskWithStatus) -> int:
     return reported[0].meta.created_index
 
 

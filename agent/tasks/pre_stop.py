@@ -62,7 +62,7 @@ async def drain_connections(
     clock = host.backends.clock
     began, is_shown = clock.monotonic(), False
     for wait in DRAIN_POLLS.delays(rng):
-        if may_drop() or not await _is_in_use(task_id, host):
+        if may_drop() or not await _has_connections_in_use(task_id, host):
             break
         waited = clock.monotonic() - began
         if waited >= grace_period or host.is_unfit():  # its connections would never finish, and a successor may wait
@@ -75,9 +75,11 @@ async def drain_connections(
         await show("")
 
 
-async def _is_in_use(task_id: str, host: TaskHost) -> bool:
+async def _has_connections_in_use(task_id: str, host: TaskHost) -> bool:
     try:
         return await host.data_plane.connections(task_id) > 0
     except SwarmError as error:
-        log.warning("task %s is stopped without waiting for its connections, because they cannot be counted: %s", task_id, error)
+        log.warning(
+            "task %s is stopped without waiting for its connections, because they cannot be counted: %s", task_id, error
+        )
         return False

@@ -105,7 +105,7 @@ class ReadinessWatcher:
                     ready, remark=closed.describe_problem() if closed else "", is_route_closed=bool(of_route)
                 )
                 break
-            remark = self._with_timeout(closed.describe_wait()) if age >= MAX_POLL else ""
+            remark = self._append_time_limit(closed.describe_wait()) if age >= MAX_POLL else ""
             self._post_if_changed(replace(ready, remark=remark, is_opening=True))
             await self._sleep_until_next_poll(age)
         self._post_if_changed(ready)
@@ -132,7 +132,7 @@ class ReadinessWatcher:
             if is_over and self._report_timeout(closed.describe_problem()):
                 break
             if not is_over and now - began >= MAX_POLL:  # a quick start needs no explanation
-                self._post_if_changed(events.NotReady(self._with_timeout(closed.describe_wait())))
+                self._post_if_changed(events.NotReady(self._append_time_limit(closed.describe_wait())))
             await self._sleep_until_next_poll(now - began)
         return "", not awaited
 
@@ -149,7 +149,9 @@ class ReadinessWatcher:
         Returns False if the task fails because its start timeout is over. Only a task of an update has these checks."""
         while problem := await self.route_problem():
             if not self._is_timeout_over(began):
-                self._post_if_changed(events.NotReady(self._with_timeout(f"waiting for its route check to pass: {problem}")))
+                self._post_if_changed(
+                    events.NotReady(self._append_time_limit(f"waiting for its route check to pass: {problem}"))
+                )
             elif self._report_timeout(problem):
                 return False
             await self.backends.sleep(ROUTE_POLL)
@@ -186,14 +188,15 @@ class ReadinessWatcher:
                     events.BecameReady(is_checked=True) if result.healthy else events.NotReady(result.summary)
                 )
 
-    def _with_timeout(self, wait: str) -> str:
-        return f"{wait}; it may take up to {self.timeout:g} s{self._write_timeout_suffix}"
+    def _append_time_limit(self, wait: str) -> str:
+        return f"{wait}; it may take up to {self.timeout:g} s{self._timeout_suffix_about_writes}"
 
     def _timeout_message(self, problem: str) -> str:
-        return f"not ready after {self.timeout:g} s{self._write_timeout_suffix} (--start-timeout, x-start-timeout): {problem}"
+        limit = f"{self.timeout:g} s{self._timeout_suffix_about_writes}"
+        return f"not ready after {limit} (--start-timeout, x-start-timeout): {problem}"
 
     @property
-    def _write_timeout_suffix(self) -> str:
+    def _timeout_suffix_about_writes(self) -> str:
         limit = f" since it last wrote data, or {MAX_TIMEOUTS * self.timeout:g} s in all"
         return limit if self.last_write() > -inf else ""
 

@@ -79,7 +79,7 @@ def next_status(before: types.TaskStatus, report: Report, now: float, container_
     return status
 
 
-def must_save_change(old: types.TaskStatus, new: types.TaskStatus) -> bool:
+def must_save_status_change(old: types.TaskStatus, new: types.TaskStatus) -> bool:
     """Whether the new status must be saved for a restarted agent: its state, health or pid has changed."""
     return (old.state, old.health, old.container.pid) != (new.state, new.health, new.container.pid)
 
@@ -123,7 +123,11 @@ class TaskRecords:
             except (OSError, ValueError, KeyError, TypeError) as error:
                 if is_host_exhausted(error):
                     raise
-                log.error("the saved task state in %s cannot be read, so the managers' status of that task is used: %s", path, error)
+                log.error(
+                    "the saved task state in %s cannot be read, so the managers' status of that task is used: %s",
+                    path,
+                    error,
+                )
                 continue
             found[record.task_id] = record
         return found

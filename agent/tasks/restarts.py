@@ -29,7 +29,7 @@ LEADER_TIMEOUT = 5.0  # seconds; an election takes less. It is also the first de
 MAXIMUM_DELAY = 60.0  # seconds; a run of this length resets the delay
 
 
-def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: bool) -> bool:
+def spec_allows_restart_in_place(task: types.Task, spec: types.ServiceSpec, *, has_failed: bool) -> bool:
     """Whether the task's restart policy and spec allow a restart in place.
 
     Only the managers can count restart attempts and a job's completions, restart a task together with its sidecars, and
@@ -69,7 +69,7 @@ class InPlaceRestarts:
         """Whether the task may restart in place: its spec allows that, and no other node can reach its volumes."""
         return (
             spec is not None
-            and is_restartable(task, spec, has_failed=has_failed)
+            and spec_allows_restart_in_place(task, spec, has_failed=has_failed)
             and _has_only_local_volumes(self._backends.volumes, task.id)
         )
 

@@ -56,7 +56,7 @@ def local_address(listeners: Sequence[types.Listener], port: int) -> str:
     return next((each.address for each in own if not is_loopback(each)), "")
 
 
-def old_address(task: types.Task, revision_id: str, mirror: Mirror) -> str:
+def address_of_old_task(task: types.Task, revision_id: str, mirror: Mirror) -> str:
     """The ingress network address of a task that has the revision `revision_id` and serves requests.
 
     Prefers the task in the same slot as `task`. Empty if there is none."""
@@ -71,20 +71,22 @@ def _is_working_status(status: int) -> bool:
 
 @dataclass(eq=False)
 class RouteChecks:
-    """Runs the route checks of one task. `old_address` returns the address of a serving task of the revision with that id."""
+    """Runs the route checks of one task.
+
+    `address_of_old_task` returns the address of a serving task of the revision with that id."""
 
     ask: Ask
-    old_address: Callable[[str], str]
+    address_of_old_task: Callable[[str], str]
     _old_statuses: dict[int, int] = field(default_factory=dict)  # by the position of the check
 
     async def query_old_tasks(self, checks: Sequence[types.RouteCheck]) -> None:
         """Sends each check's request to an old task, and remembers the status. If none is left, the last status stays."""
 
-        async def one(position: int, check: types.RouteCheck) -> None:
-            if address := self.old_address(check.old_revision_id):
+        async def query_old_task(position: int, check: types.RouteCheck) -> None:
+            if address := self.address_of_old_task(check.old_revision_id):
                 self._old_statuses[position] = await self.ask(address, check.old_port, check, OLD_TIMEOUT)
 
-        await asyncio.gather(*(one(*each) for each in enumerate(checks)))
+        await asyncio.gather(*(query_old_task(*each) for each in enumerate(checks)))
 
     async def find_failing_route(self, checks: Sequence[types.RouteCheck], address: str) -> str:
         """Names a route that fails on the task at `address`, but worked on the old task. Empty if the task passes."""

@@ -108,13 +108,13 @@ class ReleaseVolumeSnapshots:
         )
         names = self._volumes_without_snapshot()
 
-        def others() -> set[str]:
+        def other_volume_users() -> set[str]:
             return {user for name in names for user in store.users(name)} - {task.id}
 
         @asynccontextmanager
         async def quiesce() -> AsyncIterator[None]:
             await wait_for_old_task()
-            async with freezer.frozen(others) if freezer and others() else nullcontext():
+            async with freezer.frozen(other_volume_users) if freezer and other_volume_users() else nullcontext():
                 yield
 
         if names:

@@ -68,8 +68,11 @@ class StopSequence:
         worker = self._worker
         is_announced = not is_final(worker.task.status.state)  # the managers take an orphaned task for stopped
         if not await self._host.watermark.reached(self._stop_index, is_announced=is_announced):
-            log.warning("task %s is stopped although some nodes may still send it connections: not all have confirmed "
-                "its removal from their DNS and load balancers", worker.container.id)
+            log.warning(
+                "task %s is stopped although some nodes may still send it connections: not all have confirmed "
+                "its removal from their DNS and load balancers",
+                worker.container.id,
+            )
         await self._run_hook_once()  # first, because it may be what makes the clients leave
         await drain_connections(
             worker.container.id,

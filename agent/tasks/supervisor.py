@@ -33,7 +33,7 @@ from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import is_stop
 from agent.tasks.pods import needs_healthy_partner, pods_to_keep
 from agent.tasks.records import TaskRecord
-from agent.tasks.route_checks import old_address
+from agent.tasks.route_checks import address_of_old_task
 from agent.tasks.sidecars import Partner, least_used_partner
 from agent.tasks.worker import TaskWorker
 
@@ -70,7 +70,11 @@ class TaskSupervisor:
         self._recovered = await asyncio.to_thread(self._host.records.load)
         self._found = await self._engine.found(ContainerOwner.TASK)
         if self._recovered:
-            log.info("taking over %d tasks and %d containers from the previous run of the node daemon", len(self._recovered), len(self._found))
+            log.info(
+                "taking over %d tasks and %d containers from the previous run of the node daemon",
+                len(self._recovered),
+                len(self._found),
+            )
 
     def apply(self, mirror: Mirror, *, is_confirmed: bool = True) -> None:
         """Creates, updates and stops workers to match the tasks in `mirror`.
@@ -145,10 +149,10 @@ class TaskSupervisor:
             self._start_worker(task_id, None if is_outdated else record, mirror)
 
     def _start_worker(self, task_id: str, record: TaskRecord | None, mirror: Mirror) -> None:
-        self._new_worker(task_id, record, mirror, self._found.pop(task_id, None))
+        self._create_and_register_worker(task_id, record, mirror, self._found.pop(task_id, None))
         self._running[task_id] = asyncio.create_task(self._run_worker(task_id))
 
-    def _new_worker(
+    def _create_and_register_worker(
         self, task_id: str, record: TaskRecord | None, mirror: Mirror, found: ContainerState | None
     ) -> None:
         worker = TaskWorker(task_id, self._host, self, random.Random(self._rng.random()), record)
@@ -178,7 +182,9 @@ class TaskSupervisor:
         finally:
             if self.workers[task_id].container.is_removed:
                 del self.workers[task_id], self._running[task_id]
-                self._host.counters.drop_unused({worker.service for worker in self.workers.values()})
+                self._host.counters.drop_counters_of_absent_services(
+                    {worker.service for worker in self.workers.values()}
+                )
                 if not self.workers:
                     self._emptied.set()
 
@@ -187,7 +193,7 @@ class TaskSupervisor:
         found = await self._engine.found(ContainerOwner.TASK)
         self._engine.forget(failed.container)
         mirror = self._mirror if failed.is_assigned else Mirror()
-        self._new_worker(failed.task_id, failed.record, mirror, found.get(failed.task_id))
+        self._create_and_register_worker(failed.task_id, failed.record, mirror, found.get(failed.task_id))
         self._resend_statuses(mirror)
 
     def _resend_statuses(self, mirror: Mirror) -> None:
@@ -230,7 +236,9 @@ class TaskSupervisor:
             found |= (await self._engine.found(ContainerOwner.TASK)).keys()
             found |= await self._host.data_plane.attached() | await self._backends.images.mounted()
         except (SwarmError, OSError) as error:
-            log.warning("leftover containers and files of ended tasks cannot be listed, so they stay for now: %s", error)
+            log.warning(
+                "leftover containers and files of ended tasks cannot be listed, so they stay for now: %s", error
+            )
             return False
         clean = True
         for task_id in sorted(found):
@@ -242,14 +250,18 @@ class TaskSupervisor:
                         await worker.data.keep_anonymous_data()
                     await self._engine.remove_leftover(task_id, ContainerOwner.TASK)
                 except (SwarmError, OSError) as error:
-                    log.warning("the container or files of the ended task %s cannot be removed, and stay for now: %s", task_id, error)
+                    log.warning(
+                        "the container or files of the ended task %s cannot be removed, and stay for now: %s",
+                        task_id,
+                        error,
+                    )
                     clean = False
         return await self.remove_shared_volumes() and clean
 
     async def remove_shared_volumes(self) -> bool:
         """Removes the shared volumes of pods that have ended for good. Returns whether all of them are gone."""
 
-        def lasting() -> set[str]:
+        def find_pods_to_keep() -> set[str]:
             known = (worker for worker in self.workers.values() if worker.is_assigned or not worker.machine.finished)
             held = [task for task in self._mirror.tasks.values() if task.id in self._postponed]
             return pods_to_keep(
@@ -257,9 +269,11 @@ class TaskSupervisor:
             )
 
         try:
-            await self._backends.volumes.remove_sidecar_volumes(lasting)
+            await self._backends.volumes.remove_sidecar_volumes(find_pods_to_keep)
         except (SwarmError, OSError) as error:
-            log.warning("the volumes that an ended task shared with its sidecars cannot be removed, and stay for now: %s", error)
+            log.warning(
+                "the volumes that an ended task shared with its sidecars cannot be removed, and stay for now: %s", error
+            )
             return False
         return True
 
@@ -305,7 +319,10 @@ class TaskSupervisor:
             try:
                 await asyncio.wait_for(worker.stop_with_host(), 2 * worker.grace_period + CLEAN_UP_TIMEOUT)
             except TimeoutError:
-                log.warning("task %s has not stopped in time; the host's shutdown continues without waiting for it", worker.task_id)
+                log.warning(
+                    "task %s has not stopped in time; the host's shutdown continues without waiting for it",
+                    worker.task_id,
+                )
 
         self._takes_tasks = False
         self._start_workers_without_assignments()
@@ -354,9 +371,9 @@ class TaskSupervisor:
     def expected_ports_of(self, task: types.Task) -> ExpectedPorts:
         return expected_ports_of(task, self._mirror)
 
-    def old_address(self, task: types.Task, revision_id: str) -> str:
+    def address_of_old_task(self, task: types.Task, revision_id: str) -> str:
         """The address of a serving task of that revision, with which a route check compares `task`. Empty if there is none."""
-        return old_address(task, revision_id, self._mirror)
+        return address_of_old_task(task, revision_id, self._mirror)
 
     def worker(self, task_id: str) -> TaskWorker | None:
         return self.workers.get(task_id)

@@ -66,10 +66,10 @@ class TeamLimitWatcher:
             await self._wait_for_next_check()
 
     async def _wait_for_next_check(self) -> None:
-        await self.assigned.wait_until(lambda: self.reports or self._limited_tasks())
+        await self.assigned.wait_until(lambda: self.reports or self._tasks_with_team_limits())
         await sleep_about(INTERVAL)
 
-    def _limited_tasks(self) -> dict[str, Task]:
+    def _tasks_with_team_limits(self) -> dict[str, Task]:
         return {id_: task for id_, task in self.mirror().tasks.items() if task.team_id or task.HasField("team_limits")}
 
     async def _measure_volume(self, name: str) -> int:
@@ -86,7 +86,7 @@ class TeamLimitWatcher:
         return self._counts[name][0]
 
     async def _nearly_full_volumes(self) -> AsyncIterator[LimitReport]:
-        tasks = self._limited_tasks()
+        tasks = self._tasks_with_team_limits()
         users = await asyncio.to_thread(self.volumes.all_users) if tasks else {}
         for name, ids in sorted(users.items()):
             task = next((tasks[id_] for id_ in ids if id_ in tasks), None)

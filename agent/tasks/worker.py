@@ -52,7 +52,7 @@ from agent.tasks.one_off import AwaitedClient
 from agent.tasks.pods import PodReadiness, sidecar_problem
 from agent.tasks.pre_start import PREPARED, PreStartSteps, StepLaunch, step_spec, wait_for_old_task
 from agent.tasks.project_files import watch_written_project_files
-from agent.tasks.records import TaskRecord, must_save_change, next_status, with_memory_kills
+from agent.tasks.records import TaskRecord, must_save_status_change, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
 from agent.tasks.stop_sequence import StopSequence
 from agent.volumes import guard
@@ -94,7 +94,7 @@ class TaskWorker:
         self.spec: types.ServiceSpec | None = None
         self.record = record if record is not None else TaskRecord(task_id, types.TaskStatus())
         self.machine = TaskMachine()
-        self.container = host.engine.add(task_id, ContainerOwner.TASK, self, self._placeholders)
+        self.container = host.engine.add(task_id, ContainerOwner.TASK, self, self._placeholder_values)
         self.is_assigned = True
         self.client = AwaitedClient()  # of a one-off task
         self._saving = asyncio.Lock()
@@ -153,7 +153,7 @@ class TaskWorker:
             self._post(events.Assigned(self.task.desired_state))
             return
         if (
-            self.data.has_upgrade or (self.spec and self.spec.task.pre_start)
+            self.data.tracks_data_changes or (self.spec and self.spec.task.pre_start)
         ) and self.status.state < types.TASK_STATE_STARTING:
             found = None  # it may be a step, or lack its snapshot
         self.container.adopt(self._container_view(), found)
@@ -161,7 +161,9 @@ class TaskWorker:
         phase = found.phase if found is not None else None
         has_health, is_probing = self.record.health is not None, self.status.health == types.HEALTH_STATE_STARTING
         self._post(
-            events.Recovered(self.status.state, desired, phase, has_health, self._checks.has_readiness, is_probing)
+            events.Recovered(
+                self.status.state, desired, phase, has_health, self._checks.must_wait_for_readiness, is_probing
+            )
         )
 
     def _post(self, event: Event) -> None:
@@ -190,10 +192,10 @@ class TaskWorker:
     def _container_view(self, status: types.TaskStatus | None = None) -> LocalContainer:
         view = views.container_view(self.task, status or self.status, self.spec, self._networks)
         view.log_path = str(self.container.log_path)
-        views.locate_volumes(view, self._placeholders, self._backends.volumes.path)
+        views.locate_volumes(view, self._placeholder_values, self._backends.volumes.path)
         return view
 
-    def _placeholders(self) -> Values:
+    def _placeholder_values(self) -> Values:
         return values_of(self.task, self.spec or types.ServiceSpec(), self._host.node())
 
     async def run(self) -> None:
@@ -218,7 +220,7 @@ class TaskWorker:
             case tuple():
                 await self._record_and_send_status(command)
             case events.ReleaseRootfs():
-                await self._release_files()
+                await self._release_rootfs_and_volumes()
                 await self._others.remove_shared_volumes()
             case events.Forget():
                 await self._others.remove_shared_volumes()
@@ -237,7 +239,7 @@ class TaskWorker:
                 await cancel_and_wait(*self._jobs)
                 self._start_job(partial(self._restart, command.outcome), failures.start_failed_event)
             case events.WatchExit():
-                self._start_jobs_of_run()
+                self._start_jobs_that_watch_container()
             case events.WatchReadiness():
                 self._start_job(
                     partial(self._checks.watch_readiness, was_running=command.was_running), failures.unhealthy_event
@@ -252,12 +254,16 @@ class TaskWorker:
                 await cancel_and_wait(*self._jobs)
                 self._start_job(self._clean_up, lambda _: events.CleanedUp())
 
-    def _start_jobs_of_run(self) -> None:
+    def _start_jobs_that_watch_container(self) -> None:
         """Starts the background jobs that watch the container from its start until its exit."""
         self._start_job(self._watch_exit, failures.lost_container_event)
         self._start_job(self._watch_partner, failures.unhealthy_event)
         self._start_job(self._stop_sequence.kill_after_short_grace, failures.lost_container_event)
-        for job in (self._record_open_ports, self._record_project_files, *self.data.background_jobs()):
+        for job in (
+            self._keep_reporting_open_ports,
+            self._keep_reporting_written_project_files,
+            *self.data.background_jobs(),
+        ):
             self._start_job(job, failures.unhealthy_event)
 
     async def _record_and_send_status(self, reports: tuple[events.Report, ...]) -> None:
@@ -266,7 +272,7 @@ class TaskWorker:
             report.state == types.TASK_STATE_RUNNING for report in reports
         )
         if begins_to_run:
-            await self.data.check_only_added_files()
+            await self.data.check_whether_files_were_only_added()
         before = status = self.status
         for report in reports:
             status = next_status(status, report, self._backends.clock.wall(), self.task_id)
@@ -282,11 +288,13 @@ class TaskWorker:
         if not is_final(status.state) and (not before.state or status.container.pid):  # no steps of the start
             self.container.publish(self._container_view())
         try:
-            if is_final(status.state) or must_save_change(before, status):
-                await self._save()
+            if is_final(status.state) or must_save_status_change(before, status):
+                await self._save_record()
         except SwarmError as error:
             # Report it anyway. A restarted agent can learn the rest from the container.
-            log.error("task %s: its status is sent to the managers, but not saved on this node: %s", self.task_id, error)
+            log.error(
+                "task %s: its status is sent to the managers, but not saved on this node: %s", self.task_id, error
+            )
         self._host.sink.status(self.task_id, self.status, urgent=any(report.urgent for report in reports))
         if is_final(status.state):
             self.container.publish(self._container_view())
@@ -294,7 +302,7 @@ class TaskWorker:
     async def _prepare(self) -> None:
         """Pulls the image, runs the `pre_start` steps, creates the container without starting it, and posts Prepared."""
         if self.spec is None:
-            raise InternalError("the task cannot start, because the managers did not send its spec; this is a bug")
+            raise InternalError("the task cannot start, because the managers did not send its spec; this may be a bug")
 
         if self.task.desired_state == types.TASK_STATE_READY:  # the old task stops when this one is prepared
             await self._checks.routes.query_old_tasks(self.task.expected.route_checks)
@@ -314,7 +322,7 @@ class TaskWorker:
         await self.container.create(launch)
         self._record_exposed_database_ports(launch.image.config)
         await self.data.watch_writes(launch)
-        if self.data.has_upgrade or task.lease or task.HasField("snapshot_at"):
+        if self.data.tracks_data_changes or task.lease or task.HasField("snapshot_at"):
             await self._snapshot_and_wait_for_old_task(launch, launch)
         if launch.spec.HasField("one_off"):
             self._post(events.PrepareProgress(AWAITS_CLIENT, urgent=True, cause=types.TASK_CAUSE_AWAITS_CLIENT))
@@ -323,7 +331,9 @@ class TaskWorker:
         check = settings.health_check(container, image.config)
         await self.data.find_anonymous_volumes(launch)
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
-        self._post(events.Prepared(image.digest, check is not None, launch.notices, self._checks.has_readiness))
+        self._post(
+            events.Prepared(image.digest, check is not None, launch.notices, self._checks.must_wait_for_readiness)
+        )
 
     def _record_exposed_database_ports(self, image: ImageConfig) -> None:
         """Records in the status which well-known database ports the image exposes. The next report sends them."""
@@ -336,12 +346,12 @@ class TaskWorker:
         await self._snapshot_and_wait_for_old_task(main, step)
 
     async def _snapshot_and_wait_for_old_task(self, main: TaskLaunch, first: TaskLaunch) -> None:
-        async def turn() -> None:
+        async def wait_until_task_may_start() -> None:
             await wait_for_old_task(self._post, self._may_start)
             await self._others.wait_for_old_writers(self.task)
             await self._wait_for_lease()
 
-        await self.data.take_snapshots(main, first, turn)
+        await self.data.take_snapshots(main, first, wait_until_task_may_start)
 
     async def _wait_for_lease(self) -> None:
         """Waits for the task's lease. Only a task that must never run twice needs one.
@@ -403,7 +413,7 @@ class TaskWorker:
         assert self.record.health is not None
         await self._checks.watch_health(self.record.health, self._post, known_healthy=known_healthy)
 
-    async def _record_open_ports(self) -> None:
+    async def _keep_reporting_open_ports(self) -> None:
         if not self.task.attachments:
             return
         await self.until_running()
@@ -414,13 +424,13 @@ class TaskWorker:
                     status.start_seconds = self._checks.seconds_since_start()
                 status.open_ports[:] = ports
                 await self.update_status(status)
-                self.data.review_writes()
+                self.data.reclassify_writes()
 
     async def until_running(self) -> None:
         """Waits until the status says that the task runs, or has ended."""
         await self.container.until(lambda: self.status.state >= types.TASK_STATE_RUNNING)
 
-    async def _record_project_files(self) -> None:
+    async def _keep_reporting_written_project_files(self) -> None:
         await self._has_project_paths.wait()
         async for files in watch_written_project_files(self.container, self._backends, lambda: self.task.project_paths):
             if files != self.status.project_files:
@@ -433,9 +443,9 @@ class TaskWorker:
         self.record = replace(self.record, status=status)
         self._host.sink.status(self.task_id, status, urgent=urgent)
         with suppress(SwarmError):  # the next agent process finds it out again
-            await self._save()
+            await self._save_record()
 
-    async def _save(self) -> None:
+    async def _save_record(self) -> None:
         async with self._saving:  # in a thread, because the disk may hang
             await run_shielded(asyncio.to_thread(self._host.records.write, self.record))
 
@@ -457,18 +467,22 @@ class TaskWorker:
         await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
         self._post(events.CleanedUp())
 
-    async def _release_files(self) -> None:
+    async def _release_rootfs_and_volumes(self) -> None:
         try:
             await self.data.keep_anonymous_data()
             await self.container.release()
         except (SwarmError, OSError) as error:
-            log.warning("task %s: some of its files cannot be removed, and stay until the node daemon's next start: %s", self.task_id, error)
+            log.warning(
+                "task %s: some of its files cannot be removed, and stay until the node daemon's next start: %s",
+                self.task_id,
+                error,
+            )
 
     async def _forget_task(self) -> None:
         """Archives the task's log, and removes all that is left of the task on this node."""
         if self.container.state is not State.IDLE:  # an earlier agent process reported its exit and was killed
             await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
-            await self._release_files()
+            await self._release_rootfs_and_volumes()
         if self.task.service_id:  # unknown if only the task's record was left
             description = views.log_description(self.task, self.status, self.container.view)
             await self._backends.log_archive.add(self.container.log_path, description)
@@ -531,7 +545,7 @@ class TaskWorker:
     # For the managers, a task that a user stops has exited by itself. So its restart policy applies.
 
     async def stop(self, timeout: float | None, signal_number: int | None) -> None:
-        self._check_running()
+        self._raise_unless_running()
         timeout = self.grace_period if timeout is None else timeout
         await self.container.stop(signal_number or self.record.stop_signal, timeout)
 
@@ -539,21 +553,21 @@ class TaskWorker:
         await self.stop(timeout, signal_number)  # the managers start the next task
 
     async def kill(self, signal_number: int) -> None:
-        self._check_running()
+        self._raise_unless_running()
         await self.container.kill(signal_number)
 
     async def remove(self, *, force: bool, volumes: bool) -> None:
-        self._check_running()
+        self._raise_unless_running()
         if not force:
             raise FailedPrecondition(f"container {self.name} is running: scale its service down, or force remove")
         await self.container.kill(signal.SIGKILL)
 
     async def files(self) -> ProcessView:
-        self._check_running()
+        self._raise_unless_running()
         self.container.was_entered = True
         return ProcessView(self.container.view.pid, self.task_id)
 
-    def _check_running(self) -> None:
+    def _raise_unless_running(self) -> None:
         if not self.container.is_running:
             raise self.container.belongs_to_service()
 

@@ -38,7 +38,7 @@ from agent.containers.writes import WatchedMount, WriteWatch
 from agent.host.file_systems import Storage, storage_of
 from agent.images.interface import ImageConfig
 from agent.tasks.anonymous import AnonymousVolumeScanner, TaskFacts
-from agent.tasks.inheritance import current_volume_name, keepable_volumes
+from agent.tasks.inheritance import anonymous_volumes_that_may_hold_data, current_volume_name
 
 QUICK_START = 1.0  # seconds; a task that is ready by then needs no watch of its start
 
@@ -132,14 +132,14 @@ class TaskWriteWatcher:
     async def track_last_write_until_ready(self, launch: Launch, until_ready: Callable[[], Awaitable[None]]) -> None:
         """Keeps `last_write` current until the task is ready. Writes of other containers to its mounts are ignored."""
 
-        def note(_: WatchedMount, is_data: bool) -> bool:
+        def record_write_time(_: WatchedMount, is_data: bool) -> bool:
             if is_data:
                 self.last_write = self._backends.clock.monotonic()
             return False
 
         with suppress(TimeoutError):
             return await asyncio.wait_for(until_ready(), QUICK_START)
-        watch = WriteWatch(self._backends.mount_watcher, None, note)
+        watch = WriteWatch(self._backends.mount_watcher, None, record_write_time)
         try:
             with suppress(SwarmError, OSError):  # then the timeout counts from the start
                 image, pid = settings.image_config(await self._container.inspect()), await self._current_pid()
@@ -166,7 +166,7 @@ class TaskWriteWatcher:
             if each.name not in self._named and volumes.is_directory(each.name)
         ]
 
-    def review_writes(self) -> None:
+    def reclassify_writes(self) -> None:
         """Reports the directories with only logs or similar files too, if the task has turned out to be a database.
 
         Call this when the task's open ports change, because they may show that."""
@@ -204,7 +204,9 @@ class TaskWriteWatcher:
             for mount in data_directories(container, is_database=True):
                 yield _DataMount(mount.source, mount.target, holds_data=mount in with_data)
         is_kept = facts.spec is not None and keeps_anonymous_volumes(facts.spec)
-        for volume in keepable_volumes(launch.id, settings.volumes_of(launch.id, container, image) if is_kept else ()):
+        for volume in anonymous_volumes_that_may_hold_data(
+            launch.id, settings.volumes_of(launch.id, container, image) if is_kept else ()
+        ):
             if not volume.read_only and (name := current_volume_name(facts.task, volume, volumes)):
                 yield _DataMount(str(volumes.path(name) / volume.options.subpath), volume.target, is_volume=True)
 
