@@ -30,7 +30,7 @@ from agent.logs.retention import Retention
 from agent.node.cleanup_delay import CleanupDelay
 from agent.node.host_problems import disk_problems, disks
 from agent.node.options import Options
-from agent.tasks.views import log_description
+from agent.tasks.views import archived_log_description
 from agent.tasks.worker import TaskWorker
 
 log = logging.getLogger(__name__)
@@ -124,7 +124,7 @@ class Cleanup:
         exited = {
             task.task_id: task for task in self.tasks() or () if task.machine.finished and not task.container.needs_log
         }
-        logs = [log_description(task.task, task.status, task.container.view) for task in exited.values()]
+        logs = [archived_log_description(task.task, task.status, task.container.view) for task in exited.values()]
         for each in logs:
             each.size_bytes, _ = await asyncio.to_thread(
                 log_files.size_and_time, exited[each.task_id].container.log_path

@@ -131,7 +131,7 @@ class JoinedNode:
             self._options.run,
             self._options.state / "logs" / "guard.log",
             volumes=lambda: self.primaries.volumes_in_use_here(),  # noqa: PLW0108 – the volumes and tasks are created next
-            tasks=lambda: self.tasks.lease_needs(),  # noqa: PLW0108
+            tasks=lambda: self.tasks.needs_lease_by_task(),  # noqa: PLW0108
             users=self.volumes.all_users,
             parent_of=self._cgroup_parent,
             on_first=lambda: self.primaries.changed(),  # noqa: PLW0108
@@ -151,7 +151,7 @@ class JoinedNode:
                 is_unfit=lambda: bool(self._fitness.is_unfit),
                 last_line=last_line,
                 listeners=lambda pid: asyncio.to_thread(read_listeners, pid),
-                ask_route=route_checks.ask,
+                ask_route=route_checks.send_route_check,
                 leases=self._leases,
                 counters=parts.counters,
             ),

@@ -139,10 +139,12 @@ class NodeAgentService(NodeAgentServicer):
         if state is None or not state.pid:
             return node.AskRouteResponse()
         listeners = await asyncio.to_thread(read_listeners, state.pid)
-        address = route_checks.local_address(listeners or [], check.port)
+        address = route_checks.address_inside_task(listeners or [], check.port)
         if not address:
             return node.AskRouteResponse()
-        status = await route_checks.ask(address, check.port, check, route_checks.NEW_TIMEOUT, beside=state.pid)
+        status = await route_checks.send_route_check(
+            address, check.port, check, route_checks.NEW_TIMEOUT, beside=state.pid
+        )
         return node.AskRouteResponse(status=status)
 
     async def _archived(self) -> dict[str, TaskLog]:

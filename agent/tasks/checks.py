@@ -18,8 +18,8 @@ from agent.tasks.pods import PodReadiness
 from agent.tasks.ports import AwaitedPorts
 from agent.tasks.readiness import (
     ReadinessWatcher,
+    is_database_without_start_timeout,
     is_start_timeout_over,
-    may_convert_without_timeout,
     task_start_timeout,
 )
 from agent.tasks.route_checks import RouteChecks
@@ -155,7 +155,7 @@ class TaskChecks:
     @property
     def _is_database_without_timeout(self) -> bool:
         """Whether the task is a starting database whose spec names no start timeout. Such a task may take any time."""
-        return self._is_starting and may_convert_without_timeout(self._worker.task, self._spec)
+        return self._is_starting and is_database_without_start_timeout(self._worker.task, self._spec)
 
     def _may_be_converting_data(self) -> bool:
         """Whether a new version may still be converting its data files, so that its health check cannot pass yet."""

@@ -16,7 +16,7 @@ from agent.network.interface import DataPlane
 from agent.session.objects import NamedObjects
 from agent.session.watermark import Watermark
 from agent.tasks.records import TaskRecords
-from agent.tasks.route_checks import Ask
+from agent.tasks.route_checks import RouteCheckSender
 
 _START_SECONDS = (0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1.0, 2.0, 5.0, 15.0, 60.0)
 
@@ -95,7 +95,7 @@ class TaskHost:
     is_unfit: Callable[[], bool]  # whether the managers have taken the node out of service
     last_line: Callable[[Path, Callable[[bytes], bytes]], Awaitable[str]]  # see `logs.last_line`
     listeners: Callable[[int], Awaitable[list[types.Listener] | None]]  # see `read_listeners`
-    ask_route: Ask  # sends the request of a route check
+    ask_route: RouteCheckSender  # sends the request of a route check
     leases: TaskLeases
     counters: TaskCounters = field(default_factory=TaskCounters)
 

@@ -65,7 +65,7 @@ _NO_INTERPRETER = re.compile(r"exec container process \(missing dynamic library|
 MAX_ERROR_LENGTH = 1000  # characters; a status is replicated by Raft and shown on one line
 
 
-def is_stop(desired: types.TaskState.ValueType) -> bool:
+def is_stop_desired(desired: types.TaskState.ValueType) -> bool:
     """Whether this desired state means that the task should stop."""
     return desired >= types.TASK_STATE_SHUTDOWN
 
@@ -127,7 +127,7 @@ class TaskMachine:
 
     def _on_assigned(self, event: Assigned) -> list[Command]:
         self.desired = event.desired
-        if is_stop(event.desired):
+        if is_stop_desired(event.desired):
             self.phase = Phase.DONE
             return [Report(types.TASK_STATE_SHUTDOWN, "never started", urgent=True)]
         self.phase = Phase.PREPARING
@@ -153,7 +153,7 @@ class TaskMachine:
         if (
             event.found is ContainerPhase.CREATED
             and types.TASK_STATE_READY <= event.state < types.TASK_STATE_RUNNING  # else it was about to restart
-            and not is_stop(event.desired)
+            and not is_stop_desired(event.desired)
         ):
             if event.state >= types.TASK_STATE_STARTING:
                 return self._start()
@@ -161,7 +161,7 @@ class TaskMachine:
         if event.state >= types.TASK_STATE_STARTING:
             error = "the container was lost while the node daemon was not running; did the host restart?"
             return self._clean_up_then_report(_host_restart_report(error))
-        if is_stop(event.desired):
+        if is_stop_desired(event.desired):
             return self._cancel_before_start()
         self.phase = Phase.PREPARING
         return [Report(max(event.state, types.TASK_STATE_PREPARING), "preparing"), Prepare()]
@@ -178,7 +178,7 @@ class TaskMachine:
                 commands.append(WatchReadiness(was_running=True))
         else:
             commands = self._on_started(Started(0))
-        if is_stop(event.desired):
+        if is_stop_desired(event.desired):
             commands += self._on_desired_changed_after_start(DesiredChanged(event.desired))
         return commands
 
@@ -212,7 +212,7 @@ class TaskMachine:
         return [Report(types.TASK_STATE_STARTING, "starting"), Start()]
 
     def _on_started(self, event: Started) -> list[Command]:
-        if is_stop(self.desired) and self.phase is Phase.STARTING:
+        if is_stop_desired(self.desired) and self.phase is Phase.STARTING:
             return [WatchExit(), *self._stop_now()]
         if self._has_health or self._has_readiness:
             self.phase = Phase.PROBING
@@ -290,7 +290,7 @@ class TaskMachine:
 
     def _restart_or_report(self, event: Exited, report: Report) -> list[Command]:
         """Tries a restart in place if the exit allows one and the task should still run. Otherwise reports the exit."""
-        is_wanted = self.state == types.TASK_STATE_RUNNING and not is_stop(self.desired)
+        is_wanted = self.state == types.TASK_STATE_RUNNING and not is_stop_desired(self.desired)
         if not (event.may_restart and is_wanted) or event.by_host or event.before_boot:
             return self._report_then_clean_up(report)
         self.phase, self._outcome = Phase.RESTARTING, _Outcome(report)
@@ -312,7 +312,7 @@ class TaskMachine:
     def _on_desired_changed_while_restarting(self, event: DesiredChanged) -> list[Command]:
         assert self._outcome is not None
         self.desired = event.desired
-        return self._clean_up_then_report(self._outcome.report) if is_stop(event.desired) else []
+        return self._clean_up_then_report(self._outcome.report) if is_stop_desired(event.desired) else []
 
     # ------------------------------------------------------------------------------------------------------ stopping
 
@@ -323,7 +323,7 @@ class TaskMachine:
 
     def _on_desired_changed_before_start(self, event: DesiredChanged) -> list[Command]:
         self.desired = event.desired
-        if is_stop(event.desired):
+        if is_stop_desired(event.desired):
             return self._cancel_before_start()
         if self.phase is Phase.READY and event.desired == types.TASK_STATE_RUNNING:
             return self._start()
@@ -331,7 +331,7 @@ class TaskMachine:
 
     def _on_desired_changed_after_start(self, event: DesiredChanged) -> list[Command]:
         self.desired = event.desired
-        if not is_stop(event.desired):
+        if not is_stop_desired(event.desired):
             return []
         if self.phase is Phase.PROBING:  # it never got any connections
             return self._stop_now()

@@ -38,7 +38,7 @@ def task_start_timeout(task: types.Task, spec: types.ServiceSpec) -> float:
     return timeout and max(timeout, task.expected.least_timeout)
 
 
-def may_convert_without_timeout(task: types.Task, spec: types.ServiceSpec) -> bool:
+def is_database_without_start_timeout(task: types.Task, spec: types.ServiceSpec) -> bool:
     """Whether the task may take any time to open a port: it runs a database, and its spec sets no start timeout."""
     return has_no_start_timeout(task) and not spec.task.container.HasField("start_timeout")
 

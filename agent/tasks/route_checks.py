@@ -20,10 +20,10 @@ from agent.session.mirror import Mirror
 # Seconds for a response. The first request of a program is often slow, and an old task that hangs must not delay its update.
 NEW_TIMEOUT, OLD_TIMEOUT = 15.0, 3.0
 
-type Ask = Callable[[str, int, types.RouteCheck, float], Awaitable[int]]  # see `ask`
+type RouteCheckSender = Callable[[str, int, types.RouteCheck, float], Awaitable[int]]  # see `send_route_check`
 
 
-async def ask(address: str, port: int, check: types.RouteCheck, timeout: float, *, beside: int = 0) -> int:
+async def send_route_check(address: str, port: int, check: types.RouteCheck, timeout: float, *, beside: int = 0) -> int:
     """Sends the HTTP request of a route check, and returns the response's status. Returns 0 if none arrives in time.
 
     If `beside` is a pid, the request is sent from that process's network namespace."""
@@ -46,7 +46,7 @@ async def ask(address: str, port: int, check: types.RouteCheck, timeout: float, 
     return statuses[0] if statuses else 0
 
 
-def local_address(listeners: Sequence[types.Listener], port: int) -> str:
+def address_inside_task(listeners: Sequence[types.Listener], port: int) -> str:
     """The address that reaches `port` from inside a task's network namespace.
 
     Empty if the task listens only on loopback, because no proxy reaches it there."""
@@ -75,7 +75,7 @@ class RouteChecks:
 
     `address_of_old_task` returns the address of a serving task of the revision with that id."""
 
-    ask: Ask
+    ask: RouteCheckSender
     address_of_old_task: Callable[[str], str]
     _old_statuses: dict[int, int] = field(default_factory=dict)  # by the position of the check
 

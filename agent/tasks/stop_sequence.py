@@ -18,7 +18,7 @@ from swarm.v1 import types_pb2 as types
 from agent.containers.container import Container
 from agent.tasks.events import Phase
 from agent.tasks.host import TaskHost
-from agent.tasks.machine import TaskMachine, is_final, is_stop
+from agent.tasks.machine import TaskMachine, is_final, is_stop_desired
 from agent.tasks.pre_stop import drain_connections, run_pre_stop
 from agent.tasks.records import TaskRecord
 
@@ -54,7 +54,7 @@ class StopSequence:
         """Notes at which Raft index the managers asked the task to stop, and whether they have shortened its grace period.
 
         `task` is their version as of `index`. Call this before the worker stores `task`."""
-        if is_stop(task.desired_state) and not is_stop(self._worker.task.desired_state):
+        if is_stop_desired(task.desired_state) and not is_stop_desired(self._worker.task.desired_state):
             self._stop_index = min(task.meta.version or index, index)
         if task.has_short_grace:
             self._has_short_grace.set()

@@ -30,7 +30,7 @@ from agent.session.mirror import Mirror
 from agent.tasks.closed_ports import ExpectedPorts, expected_ports_of
 from agent.tasks.host import TaskHost
 from agent.tasks.launch import TaskLaunch
-from agent.tasks.machine import is_stop
+from agent.tasks.machine import is_stop_desired
 from agent.tasks.pods import needs_healthy_partner, pods_to_keep
 from agent.tasks.records import TaskRecord
 from agent.tasks.route_checks import address_of_old_task
@@ -212,7 +212,9 @@ class TaskSupervisor:
             if task.id not in users:
                 continue
             for old in filter(None, map(self.workers.get, users)):
-                is_replaced = replaces_writer(task, spec, old.task, name, is_single=volumes.is_single_writer(name))
+                is_replaced = must_wait_for_old_writer(
+                    task, spec, old.task, name, is_single=volumes.is_single_writer(name)
+                )
                 if old.task_id != task.id and (is_replaced or not old.is_assigned):
                     try:
                         async with asyncio.timeout(2 * old.grace_period + CLEAN_UP_TIMEOUT):
@@ -345,7 +347,8 @@ class TaskSupervisor:
     def stopping(self) -> int:
         """Number of tasks that should stop but have not finished."""
         return sum(
-            is_stop(worker.task.desired_state) and not worker.machine.finished for worker in self.workers.values()
+            is_stop_desired(worker.task.desired_state) and not worker.machine.finished
+            for worker in self.workers.values()
         )
 
     def running(self) -> list[TaskWorker]:
@@ -356,7 +359,7 @@ class TaskSupervisor:
             if worker.machine.state in (types.TASK_STATE_STARTING, types.TASK_STATE_RUNNING)
         ]
 
-    def lease_needs(self) -> dict[str, bool]:
+    def needs_lease_by_task(self) -> dict[str, bool]:
         """Whether each unfinished task needs a lease now, by task id. Omits the tasks that can never have needed one.
 
         A lease is the managers' expiring permission to run a task that must never run twice."""
@@ -424,7 +427,7 @@ class TaskSupervisor:
         )
 
 
-def replaces_writer(
+def must_wait_for_old_writer(
     task: types.Task, spec: types.ServiceSpec, old: types.Task, volume: str, *, is_single: bool
 ) -> bool:
     """Whether `task` must wait for the exit of `old`, which uses the same volume.
@@ -436,4 +439,4 @@ def replaces_writer(
     without_data = {each.source for each in mounts} - with_data
     is_same_slot = (old.service_id, old.slot) == (task.service_id, task.slot)
     is_exclusive = (is_same_slot and volume not in without_data) or is_single
-    return old.desired_state == types.TASK_STATE_REMOVE or (is_stop(old.desired_state) and is_exclusive)
+    return old.desired_state == types.TASK_STATE_REMOVE or (is_stop_desired(old.desired_state) and is_exclusive)

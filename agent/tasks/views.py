@@ -42,7 +42,7 @@ def locate_volumes(view: LocalContainer, placeholders: Callable[[], Values], pat
             mount.source = str(path_of(mount.name))
 
 
-def log_description(task: types.Task, status: types.TaskStatus, view: LocalContainer) -> ArchivedLog:
+def archived_log_description(task: types.Task, status: types.TaskStatus, view: LocalContainer) -> ArchivedLog:
     """Describes an ended task for the archive that keeps its log."""
     healthy_since = status.running_since if status.HasField("running_since") else status.at
     return ArchivedLog(

@@ -47,7 +47,7 @@ from agent.tasks.data_reports import TaskDataReporter
 from agent.tasks.events import Command, Event, group_reports
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.launch import TaskLaunch
-from agent.tasks.machine import TaskMachine, is_final, is_stop
+from agent.tasks.machine import TaskMachine, is_final, is_stop_desired
 from agent.tasks.one_off import AwaitedClient
 from agent.tasks.pods import PodReadiness, sidecar_problem
 from agent.tasks.pre_start import PREPARED, PreStartSteps, StepLaunch, step_spec, wait_for_old_task
@@ -484,7 +484,7 @@ class TaskWorker:
             await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
             await self._release_rootfs_and_volumes()
         if self.task.service_id:  # unknown if only the task's record was left
-            description = views.log_description(self.task, self.status, self.container.view)
+            description = views.archived_log_description(self.task, self.status, self.container.view)
             await self._backends.log_archive.add(self.container.log_path, description)
         await self.container.remove()
         await asyncio.to_thread(self._host.records.remove, self.task_id)
@@ -494,11 +494,11 @@ class TaskWorker:
 
     @property
     def should_stop(self) -> bool:
-        return is_stop(self.task.desired_state) or self._stops_with_host
+        return is_stop_desired(self.task.desired_state) or self._stops_with_host
 
     def as_partner(self, *, when_healthy: bool = False) -> sidecars.Partner | None:
         """This task as a container whose network a sidecar can join. None if the task should stop or has finished."""
-        if self.machine.finished or is_stop(self.task.desired_state):
+        if self.machine.finished or is_stop_desired(self.task.desired_state):
             return None
         is_early = when_healthy and not self.pod.has_begun
         return sidecars.Partner(self.task_id, 0 if is_early else self.status.container.pid, self.task)

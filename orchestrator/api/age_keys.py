@@ -16,7 +16,7 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.teams.admission import owning_team
-from orchestrator.core.teams.sources import check_stack_name
+from orchestrator.core.teams.sources import check_source_deploys_own_stack
 
 DATA_KEY_BYTES = 32
 MAX_ENCRYPTED_BYTES = 4096  # SOPS encrypts the data key for each recipient separately, which takes about 300
@@ -55,7 +55,7 @@ class AgeKeyCalls(Calls):
     ) -> teams.DecryptDataKeyResponse:
         snapshot = await self._read()
         caller, team = current_peer(), snapshot.teams.owner_of(request.stack)
-        check_stack_name(caller, request.stack)
+        check_source_deploys_own_stack(caller, request.stack)
         if is_team_member(caller):  # the stack may have got another owner since the first check
             owning_team(snapshot, caller.deploys, "stack", request.stack)
         private_key = (team or require_cluster(snapshot)).age_key

@@ -32,7 +32,7 @@ from orchestrator.core.identity.certificates import (
     revoke_certificates,
 )
 from orchestrator.core.identity.membership import manager_addresses, require_cluster, split_advertised
-from orchestrator.core.identity.named_proxies import check_unambiguous, resolve_proxy_host_names
+from orchestrator.core.identity.named_proxies import check_host_name_is_unambiguous, resolve_proxy_host_names
 from orchestrator.core.identity.signing import new_authority, sign
 from orchestrator.core.images import catalog
 from orchestrator.core.objects import backups
@@ -95,7 +95,7 @@ class ClusterCalls(Calls):
             cluster.spec.CopyFrom(_with_kept_settings(before, request.spec))
             check_encryption_change(snapshot, before, cluster.spec)
             for named in resolve_proxy_host_names(cluster, snapshot.nodes):
-                check_unambiguous(named)
+                check_host_name_is_unambiguous(named)
             check_proxy_constraints(snapshot, cluster)
             cluster.meta.version = request.version
             return [

@@ -14,7 +14,7 @@ from swarm.specs.images.registries import find_login
 from swarm.v1 import types_pb2
 from swarm.v1.node_pb2_grpc import ImagesStub
 
-from orchestrator.core.objects.logins import check_login_spec, check_registry
+from orchestrator.core.objects.logins import check_login_spec, check_registry_name
 from orchestrator.core.store import Snapshot, kinds
 
 # All logins together must fit into one message to a node.
@@ -30,7 +30,7 @@ def login_for(snapshot: Snapshot, registry: str) -> types_pb2.LoginSpec | None:
 
 async def ask_registry(login: types_pb2.LoginSpec, agent: grpc.aio.Channel) -> None:
     """Checks credentials through an agent. Raises PermissionDenied, or FailedPrecondition if the registry does not respond."""
-    check_registry(login.name)
+    check_registry_name(login.name)
     check_login_spec(login)
     try:
         await ImagesStub(agent).CheckLogin(login, timeout=CHECK_TIMEOUT)
@@ -44,7 +44,7 @@ async def ask_registry(login: types_pb2.LoginSpec, agent: grpc.aio.Channel) -> N
 
 def check_service_login(login: types_pb2.LoginSpec) -> None:
     """Checks the login that came with a service. Raises InvalidArgument."""
-    check_registry(login.name)
+    check_registry_name(login.name)
     check_login_spec(login)
 
 

@@ -21,7 +21,13 @@ from orchestrator.core.store import Snapshot, Update, copy_of
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.visibility import VisibilityFilter, visible_snapshot
 from orchestrator.core.volumes.refusals import why_node_cannot_be_removed
-from orchestrator.features.forecast.report import Scenario, forecast, loss_scenario, reboot_scenario, summary
+from orchestrator.features.forecast.report import (
+    Scenario,
+    forecast,
+    loss_scenario,
+    reboot_scenario,
+    summarize_forecasts,
+)
 
 EACH = "each"
 MAX_WORK = 200_000  # see `_work`; 1000 take about 0.2 s
@@ -62,7 +68,7 @@ class Forecasts:
         ]
         for each in found if is_team_member(caller) else ():
             each.ClearField("refusal")  # it names the volumes of others
-        text = summary(found, is_note=request.brief)
+        text = summarize_forecasts(found, is_note=request.brief)
         if is_kept:
             self._kept[key] = now, text
         return ForecastResponse(summary=text, forecasts=[] if request.brief else found)

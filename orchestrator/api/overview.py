@@ -40,7 +40,7 @@ from orchestrator.api.usage_history import read_node_usage, read_usage
 from orchestrator.core.consensus import Consensus, Member
 from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.identity.monitoring import set_monitoring, task_token
+from orchestrator.core.identity.monitoring import set_monitoring, token_for_task_metrics
 from orchestrator.core.queries.lookup import find, find_node, find_service
 from orchestrator.core.services.quotas import team_usage
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
@@ -171,7 +171,7 @@ class OverviewService(OverviewServicer):
         await self._read()
         await self.transactions.update(partial(set_monitoring, enabled=request.enabled, now=self.clock.wall()))
         keys = require_cluster(self.store.snapshot()).monitoring
-        token = task_token(keys) if request.scrapes_tasks else keys.token
+        token = token_for_task_metrics(keys) if request.scrapes_tasks else keys.token
         return monitoring_pb2.SetMonitoringResponse(token=token, certificate_pem=keys.certificate_pem)
 
     async def Notify(self, request: overview_pb2.NotifyRequest, context: Context) -> overview_pb2.NotifyResponse:

@@ -12,12 +12,12 @@ from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.own_progress import measure_own_change
 from orchestrator.core.controllers.progress import RolloutProgress, TaskCounter, measure_canary, measure_rollout
 from orchestrator.core.controllers.user_waits import find_task_awaiting_user
-from orchestrator.core.queries.closed_ports import show_route_problem
+from orchestrator.core.queries.closed_ports import update_shown_route_problem
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.services.edits import change_of_command, change_of_release
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.waits import remedy_of
-from orchestrator.features.findings.storage.waits import explain_wait
+from orchestrator.features.findings.storage.waits import status_message_with_advice
 
 MAX_TASKS = 2000  # in one message; failed and pending tasks come first
 MAX_ADVISED = 20  # waiting tasks whose message gets the advice; the others say where to find it
@@ -60,7 +60,7 @@ def needed_of_user(
     release = snapshot.releases.with_number(service.spec.labels.get(STACK_LABEL, ""), request.release)
     others = (snapshot.services.by_name(each.name) for each in (release.services if release else ()) if each.decides)
     task = find_task_awaiting_user(snapshot, [service, *filter(None, others)], now)
-    return "" if task is None else f"{name_of_task(task)} cannot start: {explain_wait(snapshot, task)}"
+    return "" if task is None else f"{name_of_task(task)} cannot start: {status_message_with_advice(snapshot, task)}"
 
 
 def shown_progress(
@@ -82,9 +82,9 @@ def shown_progress(
         watching=None if progress.stable_in is None else duration(progress.stable_in),
     )
     for task in shown.tasks:
-        show_route_problem(service, task)
+        update_shown_route_problem(service, task)
     for task in islice(filter(remedy_of, shown.tasks), MAX_ADVISED):
-        task.status.message = explain_wait(snapshot, task)
+        task.status.message = status_message_with_advice(snapshot, task)
     return shown
 
 

@@ -35,10 +35,10 @@ from orchestrator.core.volumes.backups.schedule import (
     Subject,
     backup_due_at,
     backup_repository,
+    backup_secret_id,
+    backups_exempt_from_retention,
     is_state_backup_outdated,
-    protected_backups,
     repository_for_next_backup,
-    secret_id,
     why_backup_cannot_start,
 )
 from orchestrator.core.volumes.backups.sets import DueBackupSet, backup_groups, due_backup_sets
@@ -150,7 +150,7 @@ class ScheduledBackups:
         status.plan.CopyFrom(plan)
         status.attempted_at.CopyFrom(timestamp(self.clock.wall()))
         status.problem, status.served = problem, subject.backup.requested
-        status.secret_id = secret_id(snapshot, plan)
+        status.secret_id = backup_secret_id(snapshot, plan)
         _record_latest(status, latest, plan)
 
     async def _record(self, subject: Subject, decide: Callable[[Snapshot], list[Change]]) -> None:
@@ -242,7 +242,7 @@ def _spared_sets(snapshot: Snapshot, volume: Volume) -> list[BackupSet]:
 
     If one volume of a set spares its backup, all do. So the whole stack can return to that moment."""
     group = next((each for _, each in backup_groups(snapshot) if any(other.id == volume.id for other in each)), [])
-    return [label for each in group for label in protected_backups(each.backup, each.spec.backups.target)]
+    return [label for each in group for label in backups_exempt_from_retention(each.backup, each.spec.backups.target)]
 
 
 def _record_set(status: BackupStatus, attempt: SetAttempt, plan: BackupPlan, spared_sets: Sequence[BackupSet]) -> None:

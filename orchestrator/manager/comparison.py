@@ -19,7 +19,7 @@ from swarm.v1.raft_pb2_grpc import ManagerStateServicer, ManagerStateStub
 
 from orchestrator.core.consensus import Consensus, Member
 from orchestrator.core.store import Store
-from orchestrator.core.store.hashes import METHOD, Difference, differing_kinds, hashes_of
+from orchestrator.core.store.hashes import METHOD, Difference, differing_kinds, hashes_by_kind
 from orchestrator.core.store.store import MAX_RECORDED
 from orchestrator.core.store.threads import run_scan
 from orchestrator.features.findings.finding import ManagerStateComparison
@@ -49,7 +49,7 @@ class ManagerStateService(ManagerStateServicer):
     async def Hash(self, request: HashStateRequest, context: Any) -> StateHashes:
         for _ in range(round(TIMEOUT / 2 / CATCH_UP_POLL)):
             if (snapshot := self._store.snapshot()).index >= request.min_index:
-                return StateHashes(method=METHOD, index=snapshot.index, hashes=await run_scan(snapshot, hashes_of))
+                return StateHashes(method=METHOD, index=snapshot.index, hashes=await run_scan(snapshot, hashes_by_kind))
             await asyncio.sleep(CATCH_UP_POLL)
         raise Unavailable("it lags behind the leader")
 
@@ -113,4 +113,4 @@ class StateComparer:
             own = [each for each in states if each.index <= theirs.index][-1]
             if len(states) == MAX_RECORDED and states[-1].index < theirs.index:
                 raise Unavailable("the swarm changes too fast")
-        return differing_kinds(await run_scan(own, hashes_of), theirs.hashes)
+        return differing_kinds(await run_scan(own, hashes_by_kind), theirs.hashes)

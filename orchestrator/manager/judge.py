@@ -28,11 +28,11 @@ from orchestrator.core.controllers.judging import (
     INTERVAL,
     ErrorRateCheck,
     TimeWindows,
+    changes_storing_verdicts,
     due_error_rate_check,
     error_rate_failures,
     may_check_error_rate,
-    nodes_of_other_services,
-    verdict_changes,
+    nodes_of_other_services_in_stack,
 )
 from orchestrator.core.controllers.recovery import nodes_with_serving_tasks
 from orchestrator.core.controllers.site_judging import (
@@ -110,9 +110,9 @@ class Judge:
         reads = map(read, astuple(trial.windows))
         traffic = TimeWindows(*(each.services[routed_id] for each in await asyncio.gather(*reads)))
         if error_rate_failures(trial, traffic):
-            nodes = nodes_of_other_services(self.store.snapshot(), trial, self.clock.wall())
+            nodes = nodes_of_other_services_in_stack(self.store.snapshot(), trial, self.clock.wall())
             trial = replace(trial, is_disturbed=await self._any_is_silent(nodes, routed_id))
-        await self._commit(verdict_changes(self.store.snapshot(), trial, traffic))
+        await self._commit(changes_storing_verdicts(self.store.snapshot(), trial, traffic))
 
     def _due_by_stack(self, services: Sequence[Service], now: float) -> Iterable[list[Service]]:
         """The services of each stack in which any is due. They share one look at the stack's sites."""

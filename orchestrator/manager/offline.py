@@ -40,9 +40,9 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.consensus import Member
 from orchestrator.core.identity import unlock_key
 from orchestrator.core.identity.authority import RootAuthority
-from orchestrator.core.identity.joins import check_data_path
+from orchestrator.core.identity.joins import check_data_path_address
 from orchestrator.core.identity.membership import new_node, require_cluster, split_advertised
-from orchestrator.core.identity.revocation import revoke
+from orchestrator.core.identity.revocation import revoke_node
 from orchestrator.core.identity.users import credentials
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.raft import recovery
@@ -208,7 +208,7 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
                 )
         else:
             if options.data_path_address:
-                check_data_path(snapshot, options.hostname, options.data_path_address)
+                check_data_path_address(snapshot, options.hostname, options.data_path_address)
             member = _new_identity(options, cluster, clock, ids)
             keys = keys_of(paths)
         paths.manager.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -271,7 +271,7 @@ def cut_changes(snapshot: Snapshot, cut: Cut, now: float) -> list[Change]:
     data: list[Change] = []
     for node in sorted(snapshot.nodes, key=lambda node: node.number):
         if node.id != cut.node_id and types.NODE_ROLE_MANAGER in (node.role, node.spec.desired_role):
-            revoke(cluster, node.id, now, epoch=cluster.epoch)
+            revoke_node(cluster, node.id, now, epoch=cluster.epoch)
             others.append(Remove(kinds.NODE, node.id))
             data += record_data_of_removed_node(snapshot.with_changes(data), node, now)
         elif is_elsewhere and node.status.state != types.NODE_STATE_DOWN:

@@ -312,7 +312,7 @@ class Manager:
                 chosen_keep_entries=lambda: self._raft_settings().kept_entries,
             ),
             feature_level=SUPPORTED,
-            required_level=lambda: levels.level_of(self.store.snapshot().cluster),
+            required_level=lambda: levels.write_level_of(self.store.snapshot().cluster),
             why_unwanted=lambda node_id: why_unwanted(self.store.snapshot(), node_id),
         )
         node = RaftNode(config, self.store)
@@ -326,7 +326,7 @@ class Manager:
     def _level(self) -> int:
         """The swarm's feature level. A manager that has not received the state yet leaves the check to the leader."""
         cluster = self.store.snapshot().cluster
-        return SUPPORTED if cluster is None else levels.level_of(cluster)
+        return SUPPORTED if cluster is None else levels.write_level_of(cluster)
 
     def _make_control(self) -> ControlService:
         channels = self._channels
@@ -519,7 +519,7 @@ class Manager:
         try:
             await self._cluster.start()
             await self.consensus.start(self._check_stored)
-            collector.exempt_store()
+            collector.exempt_store_from_gc()
             tasks.append(asyncio.create_task(self._supervisor.run(loops, fatal=(ClusterLost, OldManagerRuns))))
             await self._enrolment.start()
             await self._local.start()

@@ -42,7 +42,7 @@ class FeatureKeeper:
 
     async def run(self) -> None:
         """Returns when the level is the highest that this leader supports."""
-        while levels.level_of(self.store.snapshot().cluster) < SUPPORTED:
+        while levels.write_level_of(self.store.snapshot().cluster) < SUPPORTED:
             try:
                 if await self._raise():
                     continue

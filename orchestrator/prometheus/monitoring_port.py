@@ -23,7 +23,7 @@ from swarm.v1.monitoring_pb2_grpc import MetricsStub
 from swarm.v1.types_pb2 import MonitoringKeys, Node
 
 from orchestrator.api.nodes.agents import call_agent
-from orchestrator.core.identity.monitoring import task_token
+from orchestrator.core.identity.monitoring import token_for_task_metrics
 from orchestrator.core.store import Store, kinds
 from orchestrator.prometheus import discovery
 from orchestrator.prometheus.server import discovery_page
@@ -70,7 +70,7 @@ class MonitoringPort:
         keys = self._keys()  # a connection may outlive its keys
         if not keys.token:
             return plain("503 Service Unavailable", "monitoring is disabled")
-        relay, own_token = request.headers.get("host", ""), task_token(keys).encode()
+        relay, own_token = request.headers.get("host", ""), token_for_task_metrics(keys).encode()
         pages = {**self._pages, "/sd/nodes": discovery_page(self._store, partial(discovery.nodes, relay=relay))}
         if not has_token(request, own_token):
             return await respond(request, pages, keys.token.encode())

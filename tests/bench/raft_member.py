@@ -137,7 +137,7 @@ class MemberProcess:
         await self.server.start()
         began = time.monotonic()
         await self.node.start()
-        collector.exempt_store()
+        collector.exempt_store_from_gc()
         self.loaded = time.monotonic() - began
         self.ticks.attach(self.node)
         self.node.on_leadership(lambda leadership: self.terms.add(leadership.term))

@@ -54,7 +54,7 @@ class ImageArchive:
             (image, variant)
             for image in used_images(snapshot)
             for variant in image.variants
-            if catalog.nodes_that_can_send(snapshot, variant.image_id)
+            if catalog.nodes_that_can_send_image(snapshot, variant.image_id)
             or not catalog.is_only_for_rollbacks(snapshot, image)
         ]
         self.left_out: list[str] = []
@@ -88,7 +88,7 @@ class ImageArchive:
 
     async def _describe(self, image_id: str) -> tuple[Sequence[Node], bytes, dict[str, int]]:
         """The holders, beginning with one that responds; the configuration; and the size of each layer."""
-        holders, reason = catalog.nodes_that_can_send(self._snapshot, image_id), "no node that holds it is ready"
+        holders, reason = catalog.nodes_that_can_send_image(self._snapshot, image_id), "no node that holds it is ready"
         for place, node in enumerate(holders):
             try:
                 async with aclosing(self._fetch(node, image_id, ())) as responses:

@@ -30,12 +30,12 @@ from orchestrator.core.images.tracker_rights import (
     has_same_architecture,
     likely_holders,
     may_fetch_image,
-    variant_for,
+    variant_for_node,
 )
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.failover_images import services_needing_images
+from orchestrator.core.volumes.failover_images import service_ids_needing_images
 
 log = logging.getLogger(__name__)
 
@@ -130,9 +130,9 @@ class TrackerService(ImageTrackerServicer):
         snapshot = self.snapshot()
         own.index = catalog.index_document(snapshot, key.digest)
         own.SetInParent()
-        if (variant := variant_for(snapshot, node, key.digest)) is not None:
+        if (variant := variant_for_node(snapshot, node, key.digest)) is not None:
             own.size_bytes = variant.size_bytes
-            holders = [each.id for each in catalog.nodes_that_can_send(snapshot, variant.image_id)]
+            holders = [each.id for each in catalog.nodes_that_can_send_image(snapshot, variant.image_id)]
             self._tracker.add_holders(key, holders, self.clock.monotonic())
             confirmed = (snapshot.nodes.get(each.node_id) for each in variant.holders if each.confirmed)
             own.unreachable_holders.extend(
@@ -170,7 +170,7 @@ class TrackerService(ImageTrackerServicer):
         search, now = self._searches.get(key), self.clock.monotonic()
         if search is None or (search.task.done() and search.repeat_at <= now):
             snapshot = self.snapshot()
-            variant = variant_for(snapshot, node, key.digest)
+            variant = variant_for_node(snapshot, node, key.digest)
             nodes = [
                 each
                 for each in snapshot.nodes
@@ -239,7 +239,7 @@ class TrackerService(ImageTrackerServicer):
     def _failover_services(self, node: Node, digest: str) -> Iterator[str]:
         """The ids of the services for whose failover the node needs the image."""
         snapshot = self.snapshot()
-        return services_needing_images(snapshot, node, digest_and_its_indexes(snapshot, digest))
+        return service_ids_needing_images(snapshot, node, digest_and_its_indexes(snapshot, digest))
 
     def _can_send(self, node_id: str) -> bool:
         node = self.snapshot().nodes.get(node_id)

@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.named_proxies import remove_from_named_proxies
-from orchestrator.core.identity.revocation import revoke
+from orchestrator.core.identity.revocation import revoke_node
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
@@ -68,7 +68,7 @@ def remove_node(
             "seconds later), or use --force"
         )
     cluster = copy_of(require_cluster(snapshot))
-    revoke(cluster, node.id, now)
+    revoke_node(cluster, node.id, now)
     remove_from_named_proxies(cluster, snapshot, node.id)
     return [Remove(kinds.NODE, node.id), Update(cluster), *record_data_of_removed_node(snapshot, node, now)]
 

@@ -47,7 +47,7 @@ from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.cluster.addresses import advice_for_changed_address, advice_for_lost_address
 from orchestrator.features.findings.cluster.fitness import unfit_finding
-from orchestrator.features.findings.cluster.managers import advice_for_unreachable_node, has_expired
+from orchestrator.features.findings.cluster.managers import advice_for_unreachable_node, has_expired_certificate
 from orchestrator.features.findings.cluster.silence import address_to_probe, advice_from_probe_result
 from orchestrator.features.findings.network.encryption import cannot_encrypt_finding
 from orchestrator.features.findings.network.paths import MESH_PORTS, blocked_path_findings
@@ -187,7 +187,7 @@ class SystemService(SystemServicer):
             advice = swarmctl("node rm {}", node.id)
         elif answered.missing and (silence := await self._why_silent(node)):
             advice = advice_from_probe_result(silence)
-        elif has_expired(node, asked):
+        elif has_expired_certificate(node, asked):
             advice = advice_for_unreachable_node(node, asked)
         elif remedy := advice_for_lost_address(self._store.snapshot(), node):
             advice = f"its host has lost its address: {remedy}"

@@ -13,7 +13,7 @@ from swarm.v1 import plugins_pb2 as plugins
 from swarm.v1.control_pb2 import VolumeSummary
 
 from orchestrator.core.queries.lookup import find
-from orchestrator.core.queries.plugins import plugin_states_on_nodes, plugins_of
+from orchestrator.core.queries.plugins import plugin_states_on_nodes, volume_plugins_of
 from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.validation.capacity import MAX_PLUGINS
 
@@ -109,7 +109,7 @@ def _users(snapshot: Snapshot, plugin: str, volumes: Sequence[VolumeSummary]) ->
         f'service "{service.spec.name}"'
         for service in snapshot.services
         if not service.removing
-        and any(driver in plugins_of(snapshot, spec.task) for spec in snapshot.specs_of(service))
+        and any(driver in volume_plugins_of(snapshot, spec.task) for spec in snapshot.specs_of(service))
     ]
     held = (each for volume in volumes for each in volume.nodes if each.tasks and plugin_of(each.spec) == driver)
     return sorted(services or {f"containers on {each.node_name}" for each in held})

@@ -19,9 +19,14 @@ from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.backups.sets import volumes_with_backups
+from orchestrator.core.volumes.backups.sets import stack_volumes_with_backups
 from orchestrator.core.volumes.contents import node_yet_to_report_volumes
-from orchestrator.core.volumes.copies import can_receive_volume, can_run_tasks, demands_of_volume_users, rank_copy_nodes
+from orchestrator.core.volumes.copies import (
+    can_receive_volume,
+    can_run_tasks,
+    rank_copy_nodes,
+    requirements_of_services_using,
+)
 from orchestrator.core.volumes.members import MemberSlot, cluster_member_using, volumes_by_quorum
 from orchestrator.core.volumes.primary_nodes import (
     commands_to_allow_node_for_volume,
@@ -30,7 +35,7 @@ from orchestrator.core.volumes.primary_nodes import (
     services_using_volume,
     volume_report_of,
 )
-from orchestrator.core.volumes.slots import has_single_slot
+from orchestrator.core.volumes.slots import uses_volume_in_single_slot
 from orchestrator.core.volumes.usage import nodes_with_current_files, service_names_by_volume
 from orchestrator.features.delivery.releases.contents import (
     capture_stack,
@@ -49,7 +54,7 @@ def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackResto
         raise FailedPrecondition(
             f'node "{node_name(node)}" has not reported since the swarm was restored; repeat in a minute'
         )
-    own = {each.spec.name for each in volumes_with_backups(snapshot, name)}
+    own = {each.spec.name for each in stack_volumes_with_backups(snapshot, name)}
     if not chosen or not own.issuperset(chosen) or not all(backup.id for backup in chosen.values()):
         raise InvalidArgument(f"volumes: name a backup for some of {some_of(sorted(own)) or 'none'}")
     is_mixed = is_half_restored(snapshot, stack_named(snapshot, name))
@@ -87,7 +92,7 @@ def needs_promotion(snapshot: Snapshot, volume: Volume) -> bool:
         return volume.home.conflict or is_primary_lost(snapshot, volume)
     holders, name = nodes_with_current_files(snapshot, volume.spec.name), volume.spec.name
     is_down = len(holders) == 1 and holders[0].status.state == NODE_STATE_DOWN
-    return is_down and all(has_single_slot(each, name) for each in services_using_volume(snapshot, volume))
+    return is_down and all(uses_volume_in_single_slot(each, name) for each in services_using_volume(snapshot, volume))
 
 
 def differs(snapshot: Snapshot, release: Release) -> bool:
@@ -142,7 +147,7 @@ def _candidates(snapshot: Snapshot, former: str, volumes: Sequence[Volume]) -> l
 
 def _first_fit(snapshot: Snapshot, nodes: Sequence[Node], volumes: Sequence[Volume]) -> Node:
     """The first of the nodes that can take the volumes and run their tasks. Raises FailedPrecondition."""
-    demands = [demand for volume in volumes for demand in demands_of_volume_users(snapshot, volume)]
+    demands = [demand for volume in volumes for demand in requirements_of_services_using(snapshot, volume)]
     able, names = list(filter(can_receive_volume, nodes)), some_of([each.spec.name for each in volumes])
     if fit := next((node for node in able if can_run_tasks(node, demands)), None):
         return fit

@@ -39,7 +39,7 @@ async def start_warnings(
 
 def _without_holders(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> Iterator[str]:
     for use in (use for spec in specs for use in images_of_task(spec.task, "")):
-        if use.in_swarm and not catalog.nodes_that_can_send(snapshot, use.digest):
+        if use.in_swarm and not catalog.nodes_that_can_send_image(snapshot, use.digest):
             yield f"tasks may not start, because no ready node keeps the image {use.image}; bring its holder back"
 
 

@@ -55,7 +55,7 @@ from orchestrator.core.services.edits import forget_failed_edit_if_rolled_back, 
 from orchestrator.core.services.gate import AdmittedChanges
 from orchestrator.core.services.replica_checks import check_replica_volumes, snapshot_with_specs
 from orchestrator.core.services.routes import check_route_secrets, check_routes, take_routes_from_stack
-from orchestrator.core.services.update_defaults import effective_update_config, has_safe_defaults
+from orchestrator.core.services.update_defaults import effective_update_config, gets_default_order_and_failure_action
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.threads import run_scan
 from orchestrator.core.teams.builds import image_rights_of_caller
@@ -146,7 +146,7 @@ class ServiceCalls(TrustCalls):
             service = find_service(snapshot, request.reference)
             notices = port_conflicts.notices(snapshot, service)
             summary = summarize(TaskCounter(snapshot), service)
-            if has_safe_defaults(snapshot, service.spec):
+            if gets_default_order_and_failure_action(snapshot, service.spec):
                 summary.safe_order = (
                     effective_update_config(snapshot, service).order or types_pb2.UPDATE_ORDER_STOP_FIRST
                 )

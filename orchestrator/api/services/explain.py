@@ -11,7 +11,7 @@ from orchestrator.core.scheduler.verdicts import placement_verdicts
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.storage.waits import explain_wait
+from orchestrator.features.findings.storage.waits import status_message_with_advice
 
 MAX_WAITING = 20  # tasks that are listed
 
@@ -44,5 +44,7 @@ def explain_service(snapshot: Snapshot, reference: str, now: float) -> ExplainSe
         if is_live(task) and task.status.state in (types.TASK_STATE_NEW, types.TASK_STATE_PENDING)
     )
     for task in sorted(waiting, key=lambda task: (task.slot, task.node_id))[:MAX_WAITING]:
-        response.waiting.append(WaitingTask(task_name=name_of_task(task), reason=explain_wait(snapshot, task)))
+        response.waiting.append(
+            WaitingTask(task_name=name_of_task(task), reason=status_message_with_advice(snapshot, task))
+        )
     return response

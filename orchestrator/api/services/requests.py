@@ -28,7 +28,7 @@ from orchestrator.core.services.gate import AdmittedChanges
 from orchestrator.core.services.replica_checks import check_replica_volumes
 from orchestrator.core.services.requested_rollbacks import (
     restore_previous_spec,
-    result_if_nothing_failed,
+    result_if_no_failed_change_to_undo,
     roll_back_service,
     undo_failed_command,
 )
@@ -72,7 +72,7 @@ def change_service(
     service = find(snapshot, kinds.SERVICE, request.reference)
     if request.if_failed and (request.revision or not request.rollback):
         raise InvalidArgument("--if-failed rolls back to what ran before your failed change; give it without --to")
-    undone = result_if_nothing_failed(snapshot, service, user, now) if request.if_failed else None
+    undone = result_if_no_failed_change_to_undo(snapshot, service, user, now) if request.if_failed else None
     if request.rollback and not request.revision:
         check_updatable(service, request.version or service.meta.version)
         if request.always_write:

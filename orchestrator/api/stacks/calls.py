@@ -48,8 +48,8 @@ from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden_fields
 from orchestrator.core.store.threads import run_scan
 from orchestrator.core.teams.admission import owning_team
-from orchestrator.core.teams.sources import admit_release, check_stack_name, source_deployed_by
-from orchestrator.core.volumes.backups.sets import volumes_with_backups
+from orchestrator.core.teams.sources import admit_release, check_source_deploys_own_stack, source_deployed_by
+from orchestrator.core.volumes.backups.sets import stack_volumes_with_backups
 from orchestrator.core.volumes.emptying import (
     find_volume_replacements,
     mounts_dropped_by_deployment,
@@ -164,7 +164,7 @@ class StackCalls(ServiceCalls):
         self, request: control.StageReleaseFileRequest, context: Context
     ) -> control.StageReleaseFileResponse:
         check_text("stack", request.stack, maximum=MAX_NAME, empty=False)
-        check_stack_name(current_peer(), request.stack)
+        check_source_deploys_own_stack(current_peer(), request.stack)
         file = stacks.ReleaseFile(id=self.ids(), stack=request.stack, data=request.data)
         written = await self._write(stacks.ReleaseFile, request.request_id, lambda _: [Create(file)])
         return control.StageReleaseFileResponse(file_id=require_written(written).id)
@@ -219,7 +219,7 @@ class StackCalls(ServiceCalls):
                     without_hidden_fields(each, listed=True) for each in reversed(snapshot.releases.rehearsals_of(name))
                 ],
                 stack=stored,
-                backed_up=volumes_with_backups(snapshot, name),
+                backed_up=stack_volumes_with_backups(snapshot, name),
                 requests=describe_requests(snapshot, name, self.clock.wall(), self.store.audit),
             )
             for check in response.stack.policy.checks:

@@ -124,7 +124,7 @@ class LoginService(UserLoginServicer):
             claims = await oidc.finish_login(
                 provider.spec, request.grant, now, needed_claims=logins.needed_claims(provider)
             )
-        except oidc.Pending as pending:
+        except oidc.LoginPending as pending:
             return users.LogInResponse(pending=True, slow_down=pending.slow_down)
         await self.transactions.update(lambda snapshot: logins.update_groups(snapshot, provider, claims))
         return await self._log_in(

@@ -46,7 +46,7 @@ class SiteLoginService(SiteLoginServicer):
     ) -> console_pb2.SiteCode:
         user = current_peer()
         code, now = site_cookies.format_login_code(user.session, secrets.token_urlsafe()), self._clock.wall()
-        await self._transactions.update(lambda snapshot: site_cookies.add_code(snapshot, request, code, now))
+        await self._transactions.update(lambda snapshot: site_cookies.add_login_code(snapshot, request, code, now))
         record_login(user.name, user.role, f"site {request.host}")
         return console_pb2.SiteCode(code=code)
 

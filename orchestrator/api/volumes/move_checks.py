@@ -20,7 +20,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import conflict_on, contents_reported_by, nodes_reporting_volume
 from orchestrator.core.volumes.directories import pinning_directories_on
 from orchestrator.core.volumes.groups import GroupedVolume, MoveGroup, is_superseded_on_node
-from orchestrator.core.volumes.primary_nodes import command_to_allow_node, describe_loss, is_primary_lost
+from orchestrator.core.volumes.primary_nodes import command_to_allow_node, describe_lost_primary, is_primary_lost
 from orchestrator.core.volumes.room import FreeResources, SlotRequirements, requirements_of_slots
 from orchestrator.core.volumes.targets import MoveTargets
 from orchestrator.core.volumes.users import VolumeSlotIndex
@@ -65,7 +65,9 @@ def ready_source(snapshot: Snapshot, name: str, node_id: str, user: Service | No
             remedy = volume_recovery_commands(snapshot, volume)
         else:
             remedy = advice_without_primary(snapshot, user, name)
-        raise FailedPrecondition(f'volume "{name}" {describe_loss(snapshot, volume)}; wait for it, or: {remedy}')
+        raise FailedPrecondition(
+            f'volume "{name}" {describe_lost_primary(snapshot, volume)}; wait for it, or: {remedy}'
+        )
     check_ready(snapshot.nodes[node_id])
     return snapshot.nodes[node_id]
 

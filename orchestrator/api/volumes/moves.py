@@ -19,7 +19,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.volumes.checks import check_ready
 from orchestrator.api.volumes.move_checks import check_move, holder_of, ready_source, take_room
-from orchestrator.core.controllers.drains import drained_tasks
+from orchestrator.core.controllers.drains import tasks_left_on_drained_node
 from orchestrator.core.controllers.moves import begin_moves
 from orchestrator.core.controllers.rebalancing import Move
 from orchestrator.core.objects.volumes import check_one_primary_node
@@ -157,7 +157,7 @@ def list_departures(snapshot: Snapshot, name: str, now: float) -> control_pb2.Li
 
     Raises NotFound."""
     response, node = control_pb2.ListDeparturesResponse(), find_node(snapshot, name)
-    for task, why, *_ in drained_tasks(snapshot, node, now):
+    for task, why, *_ in tasks_left_on_drained_node(snapshot, node, now):
         response.tasks.add(name=name_of_task(task), service=task.service_name, why_stays=why)
     for task in stopping_tasks_on(snapshot, node.id):
         timeout = duration(timeout_for(grace_period_of(snapshot, task)))

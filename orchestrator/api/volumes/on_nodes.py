@@ -37,7 +37,7 @@ from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.core.teams.visibility import VisibilityFilter
 from orchestrator.core.volumes.backups.schedule import backup_repository
 from orchestrator.core.volumes.contents import contents_on_node, known_contents
-from orchestrator.core.volumes.dependents import warn_of_dependents
+from orchestrator.core.volumes.dependents import describe_dependents_at_risk
 from orchestrator.core.volumes.emptying import VolumeReplacement
 from orchestrator.core.volumes.leftovers import nodes_with_removable_leftovers
 from orchestrator.core.volumes.patterns import follows_pattern, pattern_for
@@ -49,7 +49,7 @@ from orchestrator.core.volumes.primary_nodes import (
     volume_report_of,
 )
 from orchestrator.core.volumes.removal import check_volume_unused
-from orchestrator.core.volumes.stranded import stranded_volumes
+from orchestrator.core.volumes.stranded import stranded_volume_names
 from orchestrator.core.volumes.usage import mounts_volume, service_names_by_volume, tasks_by_node_and_volume
 
 if TYPE_CHECKING:
@@ -288,7 +288,7 @@ class NodeVolumes:
         for node, response in responses:
             if not isinstance(response, SwarmError):
                 _add_unused_copies(snapshot, found, node, response.stored_copies)
-        services, waiting = service_names_by_volume(snapshot), stranded_volumes(snapshot)
+        services, waiting = service_names_by_volume(snapshot), stranded_volume_names(snapshot)
         for name in services.keys() - found.keys():
             if name in waiting or any(
                 node.status.state == types_pb2.NODE_STATE_DOWN for node in snapshot.nodes.with_volume(name)
@@ -329,7 +329,9 @@ def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.Volume
         summary.home.CopyFrom(volume.home)
         summary.backup.CopyFrom(volume.backup)
         if is_primary_lost(snapshot, volume):
-            summary.empty_warning = warn_of_dependents(snapshot, services_using_volume(snapshot, volume)).strip()
+            summary.empty_warning = describe_dependents_at_risk(
+                snapshot, services_using_volume(snapshot, volume)
+            ).strip()
         summary.froze.CopyFrom(volume_report_of(snapshot.nodes.get(volume.home.node_id), volume).froze)
         for copy in copies_of(snapshot, volume):
             comparison = copy.held.comparison

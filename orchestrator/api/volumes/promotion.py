@@ -23,16 +23,16 @@ from orchestrator.core.scheduler.empty_volumes import node_for_empty_volume
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import contents_on_node, known_contents
-from orchestrator.core.volumes.copies import sibling_volumes
-from orchestrator.core.volumes.dependents import warn_of_dependents
+from orchestrator.core.volumes.copies import volumes_mounted_with
+from orchestrator.core.volumes.dependents import describe_dependents_at_risk
 from orchestrator.core.volumes.primary_nodes import (
+    best_reachable_copy,
     commands_to_allow_node_for_volume,
     copies_of,
     create_or_update,
     default_copy_to_promote,
     is_missing_on_primary,
     is_primary_lost,
-    newest_copy,
     services_using_volume,
     uncopied_sibling_volume,
 )
@@ -43,8 +43,8 @@ from orchestrator.core.volumes.sets import volumes_promoted_with
 from orchestrator.core.volumes.stranded import (
     SlotDataLocation,
     do_all_tasks_share_files,
+    lost_or_stranded_locations,
     slot_locations_of_volume,
-    stranded_locations,
 )
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.features.findings.storage.remedies import (
@@ -102,7 +102,9 @@ def _promote_volume(
 ) -> list[Change]:
     volume = _to_promote(snapshot, request)
     name, primary = volume.spec.name, volume.home
-    left = {each.data.node_id for each in stranded_locations(snapshot, slot_locations_of_volume(snapshot, name))}
+    left = {
+        each.data.node_id for each in lost_or_stranded_locations(snapshot, slot_locations_of_volume(snapshot, name))
+    }
     is_usable = bool(primary.node_id) and not (is_primary_lost(snapshot, volume) or primary.conflict)
     if is_usable and not (request.empty and left):
         raise FailedPrecondition(
@@ -171,7 +173,9 @@ def _node_to_promote(
         return node
     if (copy := default_copy_to_promote(snapshot, volume)) is None:
         problem = (
-            "has other contents than its copies" if newest_copy(snapshot, volume) else "has no copy that can take over"
+            "has other contents than its copies"
+            if best_reachable_copy(snapshot, volume)
+            else "has no copy that can take over"
         )
         raise FailedPrecondition(
             f'volume "{volume.spec.name}" {problem}; to continue: {volume_recovery_commands(snapshot, volume)}'
@@ -214,7 +218,7 @@ def _promoted_together(
     ):
         restore = swarmctl("volume restore --restart --node {} {}", node_reference(snapshot, node), other)
         empty = swarmctl("volume promote --empty --node {} {}", node_reference(snapshot, node), other)
-        others = warn_of_dependents(snapshot, services_using_volume(snapshot, volume_named(snapshot, other)))
+        others = describe_dependents_at_risk(snapshot, services_using_volume(snapshot, volume_named(snapshot, other)))
         raise FailedPrecondition(
             f'the tasks of volume "{name}" also need "{other}", which has no copy; {others}'
             f"{'First' if others else 'first'} restore it: {restore} < ARCHIVE, or give it up: {empty}"
@@ -226,7 +230,7 @@ def _promoted_together(
         if not commands_to_allow_node_for_volume(snapshot, each, node)
     ]
     # A task needs all its volumes on one node.
-    for sibling in {each.id: each for each in (*sibling_volumes(snapshot, volume), *of_set)}.values():
+    for sibling in {each.id: each for each in (*volumes_mounted_with(snapshot, volume), *of_set)}.values():
         copy = (
             default_copy_to_promote(snapshot, sibling, node.id) if sibling.home.node_id == volume.home.node_id else None
         )

@@ -15,11 +15,11 @@ from orchestrator.api.volumes.checks import check_ready
 from orchestrator.core.queries.lookup import find_node, find_service
 from orchestrator.core.store import Change, Remove, Snapshot, Update, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.dependents import warn_of_dependents
+from orchestrator.core.volumes.dependents import describe_dependents_at_risk
 from orchestrator.core.volumes.directories import directories_pinning_service
 from orchestrator.core.volumes.primary_nodes import command_to_allow_node
 from orchestrator.core.volumes.slot_data import entry_to_start_empty, with_slot_data
-from orchestrator.core.volumes.stranded import SlotDataLocation, slot_locations_of_volume, stranded_locations
+from orchestrator.core.volumes.stranded import SlotDataLocation, lost_or_stranded_locations, slot_locations_of_volume
 
 
 def places_named(snapshot: Snapshot, reference: str) -> list[SlotDataLocation]:
@@ -46,11 +46,11 @@ def release(
     """Lets the stranded slots among `places` start without that data. Raises NotFound, FailedPrecondition, InvalidArgument."""
     if not request.empty or request.own:
         empty = swarmctl("volume promote --empty {}", request.reference)
-        others = warn_of_dependents(snapshot, (each.service for each in places))
+        others = describe_dependents_at_risk(snapshot, (each.service for each in places))
         raise InvalidArgument(
             f"{request.reference} has no copies; {others}{'To' if others else 'to'} start without it: {empty}"
         )
-    if not (chosen := stranded_locations(snapshot, places)):
+    if not (chosen := lost_or_stranded_locations(snapshot, places)):
         nodes = some_of(sorted({snapshot.nodes.name_of(each.data.node_id) for each in places}))
         reason = f", because its tasks can run on {nodes}" if nodes else ""
         raise FailedPrecondition(f"no task waits for {request.reference}{reason}")

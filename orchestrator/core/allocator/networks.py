@@ -156,7 +156,7 @@ def _format_ipv4(number: int) -> str:
     return f"{number >> 24}.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}"
 
 
-def needs_mesh(snapshot: Snapshot) -> bool:
+def needs_wireguard_mesh(snapshot: Snapshot) -> bool:
     """Whether the nodes need WireGuard tunnels, because the swarm or one of its networks is encrypted."""
     cluster = snapshot.cluster
     if cluster is not None and cluster.spec.encryption.enabled:

@@ -41,7 +41,7 @@ from orchestrator.core.store import (
 )
 from orchestrator.core.store.states import is_ended, is_serving
 from orchestrator.core.store.task_table import SlotKey, slot_key
-from orchestrator.core.volumes.contents import may_conflict
+from orchestrator.core.volumes.contents import may_have_conflicting_contents
 from orchestrator.core.volumes.primary_nodes import services_that_may_use
 
 
@@ -194,7 +194,7 @@ class ChangeRecorder:
         self.backlog.discards, self.backlog.volumes_at = True, 0.0
         for name in names:
             self.volume_primaries.settled_volumes.discard(name)
-            if may_conflict(self.snapshot, name):
+            if may_have_conflicting_contents(self.snapshot, name):
                 self.backlog.touch_services(_ids_of_mounting_services(self.snapshot, name))
 
     def _touch_nodes_and_their_slots(self, node_ids: set[str]) -> None:

@@ -1,7 +1,8 @@
 """Runs the canary of a service: extra tasks that try a new revision in slots of their own, beside the replicas.
 
-The controllers treat a canary like a second service whose update never ends (`canary_state`). So its tasks are restarted and
-moved like all others, and fail like the new tasks of an update. After `service promote` they serve until the update ends.
+The controllers treat a canary like a second service whose update never ends (`canary_as_service`). So its tasks are
+restarted and moved like all others, and fail like the new tasks of an update. After `service promote` they serve until the
+update ends.
 
 The service keeps its spec, so scaling, Docker's clients and Compose files need not know of canaries.
 """
@@ -34,7 +35,7 @@ from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.task_table import SlotKey
 
 
-def canary_state[StateT: ServiceState](state: StateT) -> StateT | None:
+def canary_as_service[StateT: ServiceState](state: StateT) -> StateT | None:
     """The service's canary, presented as a separate service whose update never ends. None if there is no canary."""
     canary = state.service.canary
     revision = state.snapshot.revisions.get(canary.revision_id)
@@ -57,7 +58,7 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
     `slots` are all slots that this round reconciles. `opened` has the keys of the slots in which the same round creates
     regular replicas, so the canary cannot use them."""
     current = [slot for slot in slots if slot.is_canary]
-    view = canary_state(own)
+    view = canary_as_service(own)
     if view is None:
         return Decision(
             tuple(

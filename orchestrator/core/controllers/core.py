@@ -37,7 +37,7 @@ from orchestrator.core.controllers.services import reconcile_service
 from orchestrator.core.controllers.team_limits import update_team_limits
 from orchestrator.core.controllers.volumes.primaries import VOLUMES_STEP, VolumePrimaries
 from orchestrator.core.images.holders import ImageHolders
-from orchestrator.core.queries.pods import Pod, check_pod, pods_of
+from orchestrator.core.queries.pods import Pod, pods_of, raise_suppressed_pod_error
 from orchestrator.core.store import (
     Change,
     Create,
@@ -317,7 +317,7 @@ class ControlCore:
         return parts
 
     def _run_controllers(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> _ChangesByGuard:
-        self.budget.count_lost_nodes(snapshot, now)
+        self.budget.refresh_from_lost_nodes(snapshot, now)
         parts: _ChangesByGuard = {}
         for node_id in sorted(nodes):
             with (guard := self.faults.guard(STEP, kinds.NODE, node_id)):
@@ -345,7 +345,7 @@ class ControlCore:
         if service is None or service.removing:  # this reads no spec, so a service whose spec raises can be removed
             decision = reap_service(snapshot, service_id, agenda.begin_round(snapshot, service_id))
         else:
-            check_pod(snapshot, service_id)
+            raise_suppressed_pod_error(snapshot, service_id)
             decision = reconcile_service(
                 snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget, room=room
             )

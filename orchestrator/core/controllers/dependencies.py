@@ -56,7 +56,7 @@ def unmet_dependency(snapshot: Snapshot, service: Service, now: float) -> Servic
             met = _has_started_process  # the partner's checks may need its sidecar
         if other is None:
             continue
-        if is_post_hook(service) and not is_job(other.spec):
+        if is_helm_post_hook(service) and not is_job(other.spec):
             if not _may_helm_hook_run_after(snapshot, other, now):
                 return dependency
         elif not _does_dependency_meet_condition(snapshot, other, met, now):
@@ -70,7 +70,7 @@ def awaited_dependency(snapshot: Snapshot, service: Service, now: float) -> Serv
     return snapshot.services.by_name(dependency.service) if dependency else None
 
 
-def is_post_hook(service: Service) -> bool:
+def is_helm_post_hook(service: Service) -> bool:
     """Whether the service is a Helm `post-` hook, which runs after the chart's other services.
 
     Such a hook also starts if they make no progress for a while. No event marks that moment, so callers must poll."""
@@ -89,7 +89,7 @@ def _may_helm_hook_run_after(snapshot: Snapshot, workload: Service, now: float) 
     return now >= progress + timeout or _does_dependency_meet_condition(snapshot, workload, is_healthy, now)
 
 
-def describe_condition(dependency: ServiceDependency) -> str:
+def describe_dependency_condition(dependency: ServiceDependency) -> str:
     """Describes the condition, for example `db is healthy`."""
     return f"{dependency.service} {_CONDITION_WORDS[dependency.condition or DEPENDENCY_CONDITION_STARTED]}"
 

@@ -45,8 +45,8 @@ from orchestrator.core.queries.quorums import forms_quorum, member_id, services_
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.services.update_defaults import (
     active_update_config,
+    advice_to_set_parallelism,
     follows_rollback_settings,
-    parallelism_advice,
 )
 from orchestrator.core.services.verdicts import task_failing_update
 from orchestrator.core.store import Snapshot, earliest
@@ -334,7 +334,7 @@ def find_lasting_block(snapshot: Snapshot, service: Service, now: float) -> Last
                 return LastingBlock(
                     f"{reason}, because its quorum would have no healthy majority", quorum_repair_advice(state, stuck)
                 )
-            command = parallelism_advice(snapshot, service, len(blocking) + 1)
+            command = advice_to_set_parallelism(snapshot, service, len(blocking) + 1)
             return LastingBlock(
                 reason, f"repair {stuck} first. To accept that fewer replicas serve, perhaps none: {command}"
             )

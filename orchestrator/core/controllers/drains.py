@@ -39,7 +39,7 @@ class DrainedTask(NamedTuple):
     missed: str  # the slot that keeps it from stopping, if any
 
 
-def drained_tasks(snapshot: Snapshot, node: Node, now: float) -> list[DrainedTask]:
+def tasks_left_on_drained_node(snapshot: Snapshot, node: Node, now: float) -> list[DrainedTask]:
     """The tasks on a drained node that are not marked for shutdown yet, sorted by name.
 
     Leaves out sidecars, and tasks whose volumes are moving. `now` is the wall-clock time."""
@@ -48,7 +48,7 @@ def drained_tasks(snapshot: Snapshot, node: Node, now: float) -> list[DrainedTas
     return sorted(found, key=lambda each: (each.task.service_name, each.task.slot))
 
 
-def tasks_without_successor(
+def drained_tasks_with_stuck_successor(
     snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()
 ) -> list[DrainedTask]:
     """The service's tasks that stay on drained nodes, because the tasks that should replace them cannot start."""
@@ -67,7 +67,7 @@ def find_drain_block(
     """Why a drain cannot replace a task of the service, and how to stop that task anyway. None if it can replace all.
 
     With `node_ids`, only the drains of these nodes are considered."""
-    if not (found := tasks_without_successor(snapshot, service, now, node_ids)):
+    if not (found := drained_tasks_with_stuck_successor(snapshot, service, now, node_ids)):
         return None
     task, why, _, missed = found[0]
     stop = f"stop the service: {swarmctl('service stop {}', service.spec.name)}"
@@ -98,7 +98,7 @@ def _drained_tasks_of_service(snapshot: Snapshot, service: Service, node: Node, 
         task = next(each for each in slot.current if each.node_id == node.id and is_live(each))
         if state.node_condition(task) is not NodeCondition.DRAINING:
             continue
-        why = _why_successor_is_stuck(slot) if task.slot and not state.must_stop_unreplaced(task) else ""
+        why = _why_successor_is_stuck(slot) if task.slot and not state.must_stop_even_without_successor(task) else ""
         missed = next((each.name for each in disruptions.blocking_slots(task) if each.is_lasting), "")
         yield DrainedTask(task, why or (missed and f"{missed} does not serve"), bool(why), missed)
 

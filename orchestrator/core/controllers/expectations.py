@@ -20,7 +20,7 @@ from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.services.update_defaults import (
     clients_of,
     has_safe_updates,
-    has_sidecar_outside_pod,
+    has_separately_updated_sidecar,
     serving_task,
     swarm_has_safe_updates,
 )
@@ -31,7 +31,7 @@ from orchestrator.core.store.task_table import slot_key
 MAX_ROUTE_CHECKS = 8  # each task stores them
 
 
-def route_check(route: Route, port: int) -> RouteCheck:
+def build_route_check(route: Route, port: int) -> RouteCheck:
     """Describes the HTTP request that tests whether a task answers for this route on this port."""
     return RouteCheck(
         host=route.domain.replace("*", "swarm-check"),
@@ -104,7 +104,7 @@ class ReadinessPlanner:
         for route in self.service.spec.routes:
             port, old_port = (task_port(self._routed_service, route, task.revision_id) for task in (new, old))
             if port and old_port and not route.redirect:
-                check = route_check(route, port)
+                check = build_route_check(route, port)
                 check.old_revision_id, check.old_port = old.revision_id, old_port
                 yield check
 
@@ -173,7 +173,7 @@ class ReadinessPlanner:
 
     @cached_property
     def _has_sidecar_outside_pod(self) -> bool:
-        return has_sidecar_outside_pod(self.snapshot, self.service)
+        return has_separately_updated_sidecar(self.snapshot, self.service)
 
     def _may_sidecar_start_late(self, new: Task) -> bool:
         """Whether a sidecar may start later than the new task, so that some ports may open late."""

@@ -23,7 +23,7 @@ from swarm.specs.scheduling.modes import canary_percent
 from swarm.v1.traffic_pb2 import ServiceTraffic
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_STATE_UPDATING, Node, Service, Task
 
-from orchestrator.core.controllers.canaries import canary_state
+from orchestrator.core.controllers.canaries import canary_as_service
 from orchestrator.core.controllers.error_rates import ENOUGH_REQUESTS, MIN_ERRORS, ErrorRate
 from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_error_rate_check, is_error_rate_measurable
 from orchestrator.core.controllers.recovery import recovered_from_restarts_at, stack_recovered_at
@@ -68,7 +68,7 @@ class ErrorRateCheck:
     extendable: frozenset[str] = frozenset()  # ids of the tasks whose verdict may still wait
     # If only sidecars changed: the ids of the revision's tasks that have the new sidecars.
     new_pods: frozenset[str] = frozenset()
-    # The errors may have another cause, as when one of the `nodes_of_other_services` does not respond.
+    # The errors may have another cause, as when one of the `nodes_of_other_services_in_stack` does not respond.
     is_disturbed: bool = False
 
     @property
@@ -95,7 +95,7 @@ def due_error_rate_check(snapshot: Snapshot, service: Service, now: float) -> Er
 
     The tasks of an update are checked during their monitor period, and those of a canary until the canary ends."""
     own = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
-    state = canary_state(own) or own
+    state = canary_as_service(own) or own
     serving = [task for task in snapshot.tasks_except_on_silent_nodes(service.id) if is_serving(task)]
     monitor = monitor_period(service.spec.update)
     ages = {task.id: now - seconds_of(task.status.recorded_at) for task in serving}
@@ -159,7 +159,7 @@ def _revisions_rejected_for_errors(snapshot: Snapshot, service: Service, serving
     return frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)})
 
 
-def nodes_of_other_services(snapshot: Snapshot, trial: ErrorRateCheck, now: float) -> list[Node]:
+def nodes_of_other_services_in_stack(snapshot: Snapshot, trial: ErrorRateCheck, now: float) -> list[Node]:
     """The nodes that run the stack's other services, such as its database. Their failure would look like a bad release.
 
     Healthy old tasks do not rule out such a failure, because their connections may lead to other nodes."""
@@ -289,7 +289,9 @@ def _other_baseline_rates(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTra
             yield ErrorRate.of(traffic.recent.tasks.get(id_))
 
 
-def verdict_changes(snapshot: Snapshot, trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> list[Change]:
+def changes_storing_verdicts(
+    snapshot: Snapshot, trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]
+) -> list[Change]:
     """The changes that store each due task's verdict, passed or failed. `snapshot` may be newer than `trial`."""
     failed, changes = error_rate_failures(trial, traffic), list[Change]()
     for task_id in sorted({*failed, *(trial.finished - _task_ids_needing_more_requests(trial, traffic))}):

@@ -60,7 +60,7 @@ class ReplacementBudget:
     held_until: float = 0.0  # wall-clock time; until then no task is replaced
     _losses: dict[tuple[str, str], set[float]] = field(default_factory=dict)  # node and run of its agent → recent times
 
-    def count_lost_nodes(self, snapshot: Snapshot, now: float) -> None:
+    def refresh_from_lost_nodes(self, snapshot: Snapshot, now: float) -> None:
         """Sets the limit on replacements from the number of lost nodes, refills the tokens, and records which nodes are down.
 
         Called before each round of the control loop. `now` is the wall-clock time."""

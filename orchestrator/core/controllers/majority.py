@@ -21,7 +21,7 @@ from orchestrator.core.controllers.service_view import NodeCondition, ServiceSta
 from orchestrator.core.queries.quorums import (
     MemberId,
     QuorumMember,
-    keeps_majority,
+    leaves_enough_members,
     quorum_members_in_service,
     services_replicating_data_of,
 )
@@ -52,7 +52,7 @@ def blocking_members(member_health: Sequence[MemberHealth], stopping: Collection
     others = [each for each in member_health if each.member.id not in stopping]
     if not going:
         return []
-    if not keeps_majority(len(member_health), sum(each.is_healthy for each in others)):
+    if not leaves_enough_members(len(member_health), sum(each.is_healthy for each in others)):
         return [each for each in others if not each.is_healthy] or going
     return [each for each in others if each.is_changing]
 

@@ -21,7 +21,7 @@ from swarm.network.mesh import KEY_ROTATION, SMALLEST_PATH_MTU, MeshPhase, phase
 from swarm.specs.networking.networks import MAX_MTU
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, NODE_STATE_READY, EncryptionSpec, Mesh, Node
 
-from orchestrator.core.allocator.networks import needs_mesh
+from orchestrator.core.allocator.networks import needs_wireguard_mesh
 from orchestrator.core.queries.mesh_keys import cannot_encrypt
 from orchestrator.core.store import Decision, Snapshot, Update, copy_of
 
@@ -32,7 +32,7 @@ def maintain_mesh(snapshot: Snapshot, now: float) -> Decision:
     if cluster is None:
         return Decision()
     spec, wake_at = cluster.spec.encryption, None
-    if needs_mesh(snapshot):
+    if needs_wireguard_mesh(snapshot):
         changed = copy_of(cluster)
         if not cluster.HasField("mesh"):
             changed.mesh.CopyFrom(_new_mesh(spec, snapshot.index, now))

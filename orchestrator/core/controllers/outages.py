@@ -121,7 +121,7 @@ def serves_while_unfit(state: ServiceState, task: Task) -> bool:
     )
 
 
-def successor_dropped_at(state: ServiceState, successor: Task, old: Task) -> float | None:
+def time_to_drop_successor(state: ServiceState, successor: Task, old: Task) -> float | None:
     """The wall-clock time at which to drop the task that was to replace `old`, because the node of `old` is back.
 
     None if that successor is still needed."""
@@ -158,7 +158,7 @@ def _has_data_on_node(state: ServiceState, task: Task) -> bool:
     has_volumes = any(local_volume_names(state.snapshot, state.spec_with_sidecars, with_fresh=False))
     return (
         has_volumes
-        or state.has_anonymous_data_in(slot_key(task))
+        or state.has_anonymous_data_in_slot(slot_key(task))
         or any(directories_pinning_task(state.snapshot, task))
     )
 

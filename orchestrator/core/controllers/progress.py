@@ -46,8 +46,8 @@ from swarm.v1.types_pb2 import (
     UpdateStatus,
 )
 
-from orchestrator.core.controllers.canaries import canary_state
-from orchestrator.core.controllers.dependencies import describe_condition, unmet_dependency
+from orchestrator.core.controllers.canaries import canary_as_service
+from orchestrator.core.controllers.dependencies import describe_dependency_condition, unmet_dependency
 from orchestrator.core.controllers.disruption import find_lasting_block, is_slot_vacant
 from orchestrator.core.controllers.expected_tasks import expected_tasks
 from orchestrator.core.controllers.modes import Mode, mode_of
@@ -308,7 +308,7 @@ def _tasks_of_vacant_slots(snapshot: Snapshot, service: Service, now: float, *, 
 def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutProgress:
     """The progress of a service's canary. It has converged when its tasks have passed the monitor period."""
     name, progress = service.spec.name, RolloutProgress()
-    state = canary_state(ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now))
+    state = canary_as_service(ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now))
     if state is None and was_rolled_back(service):
         return RolloutProgress(
             OUTCOME_ROLLED_BACK, f"the canary of service {name} was rolled back: {service.update_status.reason}"
@@ -436,7 +436,7 @@ def _outcome_while_awaiting_dependency(state: ServiceState) -> tuple[Outcome.Val
     was_requested = other.update_status.state == UPDATE_STATE_ROLLBACK_COMPLETED and not was_rolled_back(other)
     found = _measure_service(state.snapshot, other, other.update_status if was_requested else UpdateStatus(), state.now)
     if found.outcome in (OUTCOME_UNSPECIFIED, OUTCOME_CONVERGED):
-        return OUTCOME_UNSPECIFIED, f"waiting until service {describe_condition(missing)}"
+        return OUTCOME_UNSPECIFIED, f"waiting until service {describe_dependency_condition(missing)}"
     return OUTCOME_FAILED, f"service {state.service.spec.name} waits because {found.message}"
 
 

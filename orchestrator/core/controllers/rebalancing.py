@@ -46,7 +46,7 @@ from orchestrator.core.queries.tallies import NodeTally, tally_node
 from orchestrator.core.queries.volumes import mount_holds_data
 from orchestrator.core.scheduler.members import destination_node_of
 from orchestrator.core.scheduler.spread import BranchKey, branches_of
-from orchestrator.core.services.update_defaults import effective_parallelism, parallelism_advice
+from orchestrator.core.services.update_defaults import advice_to_set_parallelism, effective_parallelism
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_healthy, is_live
 
@@ -96,7 +96,7 @@ def plan_moves(
     return plan
 
 
-def plan_moves_away(snapshot: Snapshot, tasks: Sequence[Task], now: float) -> list[Move]:
+def plan_moves_off_current_nodes(snapshot: Snapshot, tasks: Sequence[Task], now: float) -> list[Move]:
     """Plans a move to the best other node for each of these tasks that may move, even if the load gets less even."""
     tallies, moves = _node_loads_after_replacements(snapshot) if tasks else {}, []
     for service in filter(None, map(snapshot.services.get, sorted({task.service_id for task in tasks}))):
@@ -242,7 +242,7 @@ class _MovableService:
     def describe_blocked_moves(self, snapshot: Snapshot) -> str:
         """Tells the user which task that does not serve blocks the service's moves, and what to do."""
         name = self.service.spec.name
-        command = parallelism_advice(snapshot, self.service, len(self.missing) + 1)
+        command = advice_to_set_parallelism(snapshot, self.service, len(self.missing) + 1)
         return f"no task of {name} moves while {name_of_task(self.missing[0])} does not serve; repair it, or: {command}"
 
     def best_move(self, *, own: bool) -> Move | None:

@@ -176,7 +176,7 @@ def recent_recommendations(
     return [*(recent or [ReplicaRecommendation(wish.at, current_replicas(service))]), wish]
 
 
-def rescale(service: Service, wishes: Sequence[ReplicaRecommendation]) -> list[Change]:
+def change_replica_count(service: Service, wishes: Sequence[ReplicaRecommendation]) -> list[Change]:
     """The change that sets the number of replicas from the recent recommendations. Empty if the count stays."""
     current = current_replicas(service)
     chosen = min(reversed(wishes[-2:]), key=lambda wish: wish.replicas)

@@ -59,13 +59,13 @@ from orchestrator.core.services.revisions import differs_only_in_constraints, ma
 from orchestrator.core.services.roles import with_data_role
 from orchestrator.core.services.update_defaults import default_update_order
 from orchestrator.core.services.upgrades import DataSettings
-from orchestrator.core.services.watching import worker_watched_until
+from orchestrator.core.services.watching import longer_monitoring_ends_at
 from orchestrator.core.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.core.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import conflict_on
-from orchestrator.core.volumes.primary_nodes import has_slot_volumes, must_stop_service, volumes_with_primary
+from orchestrator.core.volumes.primary_nodes import has_templated_mounts, must_stop_service, volumes_with_primary
 from orchestrator.core.volumes.shared_storage import blocks_next_task
 from orchestrator.core.volumes.slots import local_volume_names
 
@@ -112,7 +112,7 @@ class ServiceState:
     service: Service
     revision: ServiceRevision
     now: float  # wall clock
-    is_canary: bool = field(default=False, kw_only=True)  # see `canaries.canary_state`
+    is_canary: bool = field(default=False, kw_only=True)  # see `canaries.canary_as_service`
     stopping: set[SlotKey] = field(default_factory=set, init=False)  # the members of a quorum that this round stops
     _outdated: dict[str, bool] = field(default_factory=dict, init=False)
     _constrained: dict[str, bool] = field(default_factory=dict, init=False)
@@ -135,7 +135,7 @@ class ServiceState:
         """The wall-clock time until which an update waits to see whether its first new task crashes, or None.
 
         This applies to tasks with neither a port nor a health check."""
-        return worker_watched_until(self.snapshot, self.service, self.now)
+        return longer_monitoring_ends_at(self.snapshot, self.service, self.now)
 
     @cached_property
     def sidecars(self) -> Sequence[Service]:
@@ -206,13 +206,13 @@ class ServiceState:
         path = next(own, "") or self.anonymous_data_path
         return path and f"the new task takes over the anonymous volume at {path}"
 
-    def has_anonymous_data_in(self, key: SlotKey) -> bool:
+    def has_anonymous_data_in_slot(self, key: SlotKey) -> bool:
         return bool(anonymous.anonymous_volumes_pinning_slot(self.snapshot, self.service, key))
 
     @cached_property
     def _has_slot_volumes(self) -> bool:
         has_namesakes = bool(self.snapshot.volumes.namesakes_of(self.service.spec.name))
-        return has_slot_volumes(self.spec_with_sidecars) or has_namesakes or self.has_anonymous_data
+        return has_templated_mounts(self.spec_with_sidecars) or has_namesakes or self.has_anonymous_data
 
     def _nodes_losing_volumes(self, slot: int) -> dict[str, bool]:
         """Maps each node that a volume of the slot will leave to whether the tasks there have to stop now."""
@@ -241,7 +241,7 @@ class ServiceState:
         """Whether the host of the task's node is shutting down. The node must exist."""
         return self.snapshot.nodes[task.node_id].description.shutting_down
 
-    def must_stop_unreplaced(self, task: Task) -> bool:
+    def must_stop_even_without_successor(self, task: Task) -> bool:
         """Whether a task on a draining node stops even if no other task can take its place.
 
         That applies in three cases. A host that shuts down cannot wait. A task with low priority, such as one in a test

@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import TASK_STATE_RUNNING, Service, Task
 
 from orchestrator.core.controllers.agenda import Agenda
 from orchestrator.core.controllers.canaries import reconcile_canary
-from orchestrator.core.controllers.dependencies import HOOK_POLL, is_post_hook, unmet_dependency
+from orchestrator.core.controllers.dependencies import HOOK_POLL, is_helm_post_hook, unmet_dependency
 from orchestrator.core.controllers.losses import ReplacementBudget
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.modes.stopped import restore_stop_expires_at, shorten_grace_for_restore, with_stopped
@@ -132,7 +132,7 @@ def _reconcile_slots(view: ServiceView, slots: list[Slot], agenda: Agenda) -> De
     if service.waiting and not service.stopped:
         replicas = [slot for slot in slots if slot.current and not slot.is_canary]
         changes, stay, wake_at = mode.arrange_slots_while_waiting(view, replicas)
-        if is_post_hook(service):
+        if is_helm_post_hook(service):
             wake_at = earliest([wake_at, view.now + HOOK_POLL])
         update = UpdateDecision()
     else:

@@ -6,7 +6,7 @@ states of the slot's tasks show which one is under way, so a new leader can cont
 * *Prepared* (stop-first updates, drained nodes): the successor's desired state is READY. Its node prepares it while the old
   task still serves. When it is ready and the `HandoverLimiter` allows it, the old task stops. Then the successor's desired
   state becomes RUNNING. If the successor cannot be prepared, the old task keeps running, also on a drained node.
-  It stops only if its volume moves, or its node cannot wait (`ServiceState.must_stop_unreplaced`).
+  It stops only if its volume moves, or its node cannot wait (`ServiceState.must_stop_even_without_successor`).
 * *Start-first*: the successor's desired state is RUNNING from the beginning. The old task stops when the successor has
   outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
 * *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
@@ -46,7 +46,7 @@ from orchestrator.core.controllers.outages import (
     replacement_due_at,
     serves_while_unfit,
     stays_wanted_in_outage,
-    successor_dropped_at,
+    time_to_drop_successor,
 )
 from orchestrator.core.controllers.overlaps import (
     is_replacement_waiting_for_stop,
@@ -97,7 +97,7 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     if not slot.current or needs_no_action(view, slot):
         return _NOTHING
     plan = _SlotPlan()
-    if slot.older and (at := successor_dropped_at(view, slot.newest, slot.older[-1])) is not None:
+    if slot.older and (at := time_to_drop_successor(view, slot.newest, slot.older[-1])) is not None:
         dropped = stop_task(slot.newest) if slot.newest.node_id else Remove(kinds.TASK, slot.newest.id)
         return Decision((dropped,)) if at <= view.now else Decision(wake_at=at)
     if _must_drop_new_task(view, slot):
@@ -188,7 +188,7 @@ def _would_successor_miss_data(view: ServiceView, slot: Slot, older: list[Task])
         each.data.node_id != newest.node_id for each in directories_pinning_task(view.snapshot, newest)
     )
     if newest.desired_state == TASK_STATE_RUNNING:
-        return bool(older) and (is_apart or view.has_anonymous_data_in(slot.key))
+        return bool(older) and (is_apart or view.has_anonymous_data_in_slot(slot.key))
     return is_apart or (is_placed and anonymous.was_placed_without_its_data(view.snapshot, newest, view.now))
 
 
@@ -334,7 +334,7 @@ def _enforce_drain_deadline(
 
     Returns whether any of the `older` tasks is on a drained node."""
     drained = [task for task in older if view.node_condition(task) is NodeCondition.DRAINING]
-    for task in filter(view.must_stop_unreplaced, drained):
+    for task in filter(view.must_stop_even_without_successor, drained):
         ends = _drain_deadline(view, task, newest)
         if not is_unplaceable(newest) and view.now < ends:
             plan.wakes.append(ends)

@@ -31,7 +31,7 @@ from orchestrator.core.queries.singletons import awaited_predecessor
 from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, is_slow_to_stop, is_still_stopping
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.update_defaults import seconds_before_replacing
-from orchestrator.core.services.watching import WATCH_PERIOD, worker_watched_until
+from orchestrator.core.services.watching import WATCH_PERIOD, longer_monitoring_ends_at
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended, is_wanted
 from orchestrator.core.store.task_table import slot_key
@@ -96,7 +96,7 @@ def why_slot_has_two_tasks(snapshot: Snapshot, service: Service, tasks: Sequence
         return f"starts after the old task has stopped: {new.stop_first_reason}"
     if old is None or new is None or new.desired_state != TASK_STATE_RUNNING or new.status.state != TASK_STATE_RUNNING:
         return ""
-    period = WATCH_PERIOD if worker_watched_until(snapshot, service, now) else seconds_before_replacing(service)
+    period = WATCH_PERIOD if longer_monitoring_ends_at(snapshot, service, now) else seconds_before_replacing(service)
     return f"runs, and replaces the old task after {period:g} s" if period else ""
 
 

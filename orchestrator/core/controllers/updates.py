@@ -42,7 +42,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.disruption import has_serving_task, is_slot_vacant, serves_on_live_node
 from orchestrator.core.controllers.majority import update_failure_in_quorum
-from orchestrator.core.controllers.modes.global_mode import keeps_old_tasks, nodes_keeping_old_tasks
+from orchestrator.core.controllers.modes.global_mode import may_keep_old_global_tasks, nodes_keeping_old_tasks
 from orchestrator.core.controllers.overlaps import current_update_order, is_update_waiting_for_stop
 from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_error_rate_check, monitor_period_ends_at
 from orchestrator.core.controllers.pods.updates import apply_failure_action_to_pod, failed_task_in_pod
@@ -146,7 +146,7 @@ def _may_new_spec_exclude_nodes(view: ServiceView) -> bool:
     during an update (`nodes_keeping_old_tasks`). If the node is excluded later, by a change of its labels, the task
     stops."""
     service = view.service
-    if service.update_status.state or view.revision.number == 1 or not keeps_old_tasks(service):
+    if service.update_status.state or view.revision.number == 1 or not may_keep_old_global_tasks(service):
         return False
     return any(
         is_live(task) and view.is_revision_outdated(task.revision_id)

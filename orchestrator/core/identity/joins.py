@@ -26,10 +26,10 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
         _check_nat_address_unused(snapshot, request.hostname, split_advertised(address)[0])
         _check_address_outside_overlay_subnets(snapshot, request.hostname, request.local_address)
     if request.data_path_address:
-        check_data_path(snapshot, request.hostname, request.data_path_address)
+        check_data_path_address(snapshot, request.hostname, request.data_path_address)
 
 
-def check_data_path(snapshot: Snapshot, hostname: str, address: str) -> None:
+def check_data_path_address(snapshot: Snapshot, hostname: str, address: str) -> None:
     """Raises FailedPrecondition or InvalidArgument if the tunnels of other nodes could not end at this address."""
     check_reachable(snapshot, hostname, address, flag="--data-path-addr")
     if ":" in address and not require_cluster(snapshot).spec.encryption.enabled:

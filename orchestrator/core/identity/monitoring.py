@@ -27,7 +27,7 @@ def set_monitoring(snapshot: Snapshot, *, enabled: bool, now: float) -> list[Cha
     return [Update(cluster)]
 
 
-def task_token(keys: MonitoringKeys) -> str:
+def token_for_task_metrics(keys: MonitoringKeys) -> str:
     """The token for the Prometheus that swarmctl deploys. Unlike `keys.token`, it also reads the metrics of tasks."""
     return hmac.digest(keys.key_pem, b"tasks", "sha256").hex() if keys.token else ""
 

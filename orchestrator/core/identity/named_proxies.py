@@ -41,7 +41,7 @@ def resolve_proxy_host_names(cluster: Cluster, nodes: Collection[Node]) -> list[
     return new
 
 
-def check_unambiguous(named: NamedNodes) -> None:
+def check_host_name_is_unambiguous(named: NamedNodes) -> None:
     """Raises InvalidArgument if a new constraint selects several nodes. One of them may have taken the other's name."""
     if len(named.node_ids) > 1 and parse_constraint(named.constraint).equal:
         raise InvalidArgument(

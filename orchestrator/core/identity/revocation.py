@@ -65,13 +65,13 @@ def is_demoted(snapshot: Snapshot, peer: Peer, now: float, *, leading: bool = Fa
     )
 
 
-def revoke(cluster: types_pb2.Cluster, node_id: str, now: float, *, epoch: int = 0) -> None:
+def revoke_node(cluster: types_pb2.Cluster, node_id: str, now: float, *, epoch: int = 0) -> None:
     """Adds a node to the revoked nodes of `cluster`, and removes nodes whose certificates have expired.
 
     `cluster` must be a copy, because it is modified. Each recovery or restore of the swarm begins a new *epoch*. If one
     of these removes the node, `epoch` is that number.
     """
-    validity = longest_validity(cluster)
+    validity = longest_certificate_validity(cluster)
     kept = [
         revoked
         for revoked in cluster.revoked_nodes
@@ -83,6 +83,6 @@ def revoke(cluster: types_pb2.Cluster, node_id: str, now: float, *, epoch: int =
     cluster.revoked_nodes.extend([*kept, entry])
 
 
-def longest_validity(cluster: types_pb2.Cluster) -> float:
+def longest_certificate_validity(cluster: types_pb2.Cluster) -> float:
     """The longest time in seconds for which a node's certificate is valid: the configured or the default validity."""
     return max(NODE_VALIDITY, seconds_of(cluster.spec.node_certificate_validity))

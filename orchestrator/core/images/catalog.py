@@ -83,7 +83,7 @@ def index_document(snapshot: Snapshot, digest: str) -> bytes:
     return b"" if image is None else image.index
 
 
-def nodes_that_can_send(snapshot: Snapshot, digest: str) -> list[Node]:
+def nodes_that_can_send_image(snapshot: Snapshot, digest: str) -> list[Node]:
     """The nodes that can send the image with this id now. For an index: the nodes with any of its variants."""
     found = {
         node.id: node for variant in _variants_with_digest(snapshot, digest) for node in live_holders(snapshot, variant)

@@ -114,7 +114,7 @@ def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inpu
         current is not None
         and current.id != offered.id
         and not offered.index
-        and catalog.nodes_that_can_send(snapshot, current.id)
+        and catalog.nodes_that_can_send_image(snapshot, current.id)
     ):
         last = next(each.last_build for each in current.names if each.name == names[0])
         is_rebuilt = last.node_id == build.node_id and last.image_id != build.image_id  # as after `--no-cache`

@@ -57,7 +57,7 @@ def has_same_architecture(one: Node, other: Node) -> bool:
     return one.description.architecture == other.description.architecture
 
 
-def variant_for(snapshot: Snapshot, node: Node, digest: str) -> ImageVariant | None:
+def variant_for_node(snapshot: Snapshot, node: Node, digest: str) -> ImageVariant | None:
     """The platform variant that the node gets for this digest of one of the swarm's own images.
 
     None if the image is unknown, or if the node can run none of its platforms."""

@@ -26,7 +26,7 @@ from orchestrator.core.volumes.backups.schedule import (
 from orchestrator.core.volumes.primary_nodes import is_primary_lost
 
 
-def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
+def check_backup_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
     """Raises NotFound or InvalidArgument unless the plan's secret has the credentials that its backup target needs."""
     if plan.target:
         secret = backup_repository(snapshot, plan).secret
@@ -56,7 +56,7 @@ def check_swarm_backup_plan(snapshot: Snapshot, old: types.ClusterSpec, new: typ
         if not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", old)):
             raise PermissionDenied("backups: they contain the key of the swarm's CA, so run this on a manager's host")
         check_plan(new.backups)
-        check_secret(snapshot, new.backups)
+        check_backup_secret(snapshot, new.backups)
 
 
 def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:

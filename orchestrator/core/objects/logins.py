@@ -16,7 +16,7 @@ MAX_USERNAME = 1 << 10  # characters
 MAX_PASSWORD = 16 << 10  # characters; tokens of cloud providers have up to 4,000
 
 
-def check_registry(name: str) -> None:
+def check_registry_name(name: str) -> None:
     if name != registry_name(name) or not is_registry(name):
         raise refuse("name", f"{name!r} is not a registry; write it as HOST.DOMAIN, HOST:PORT or docker.io")
 
@@ -28,7 +28,7 @@ def check_login_spec(spec: types_pb2.LoginSpec) -> None:
     check_text("password", spec.password, maximum=MAX_PASSWORD, empty=False)
 
 
-def check_room(snapshot: Snapshot, _spec: Any) -> None:
+def check_login_limit(snapshot: Snapshot, _spec: Any) -> None:
     """Raises ResourceExhausted if there are too many logins for another one."""
     if len(snapshot.table(kinds.LOGIN)) >= MAX_LOGINS:
         raise ResourceExhausted(f"there are {MAX_LOGINS} logins already; remove one with `swarmctl logout REGISTRY`")

@@ -31,7 +31,7 @@ from orchestrator.core.objects.in_use import Uses, blocked_rollback_warnings, ch
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.services.secret_variables import check_rotated_secret_variables
 from orchestrator.core.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
-from orchestrator.core.store.hidden import keep_hidden_fields, values_at
+from orchestrator.core.store.hidden import field_values_at, keep_hidden_fields
 from orchestrator.validation import trust
 from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_OBJECT_NAME, MAX_SECRET_BYTES, check_file_spec
 from orchestrator.validation.sources import check_source_spec
@@ -97,10 +97,13 @@ PLAIN: dict[Kind[Any], Checks] = {
         check_pattern,
         spec=check_pattern_spec,
         creation=declarations.check_new_pattern,
-        update=lambda snapshot, _, spec: backups.check_secret(snapshot, spec.backups),
+        update=lambda snapshot, _, spec: backups.check_backup_secret(snapshot, spec.backups),
     ),
     kinds.SOURCE: Checks(
-        spec=check_source_spec, creation=sources.check_new, completion=sources.set_team, update=sources.check_update
+        spec=check_source_spec,
+        creation=sources.check_new,
+        completion=sources.set_owning_team,
+        update=sources.check_update,
     ),
     kinds.TEAM: Checks(
         check_team_name,
@@ -109,7 +112,7 @@ PLAIN: dict[Kind[Any], Checks] = {
         update=teams.check_update,
         removal=user_specs.check_no_members,
     ),
-    kinds.LOGIN: Checks(logins.check_registry, spec=logins.check_login_spec, creation=logins.check_room),
+    kinds.LOGIN: Checks(logins.check_registry_name, spec=logins.check_login_spec, creation=logins.check_login_limit),
     kinds.USER: Checks(
         check_user_name,
         spec=user_specs.check_user_spec,
@@ -158,7 +161,7 @@ def update_object(
         raise InvalidArgument(f'name: {kind.name} "{name}" cannot be renamed; create another')
     _check_spec(kind, changed.spec)
     PLAIN[kind].update(snapshot, stored.spec, changed.spec)
-    if values_at(changed, kind.versioned) != values_at(stored, kind.versioned):
+    if field_values_at(changed, kind.versioned) != field_values_at(stored, kind.versioned):
         changed.id, changed.number = ids(), stored.number + 1
         changed.ClearField("meta")
         return [Create(changed)]

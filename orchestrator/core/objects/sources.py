@@ -13,7 +13,7 @@ from orchestrator.core.teams.sources import owning_team_id
 from orchestrator.validation.capacity import MAX_SOURCES
 
 
-def set_team(snapshot: Snapshot, source: Source) -> None:
+def set_owning_team(snapshot: Snapshot, source: Source) -> None:
     source.team_id = owning_team_id(snapshot, source.spec.name)
 
 

@@ -13,7 +13,7 @@ from swarm.basics.names import is_volume_name
 from swarm.specs.storage.volumes import DRIVER, has_primary, is_directory, volume_mounts
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.objects.backups import check_secret
+from orchestrator.core.objects.backups import check_backup_secret
 from orchestrator.core.objects.in_use import check_unused
 from orchestrator.core.services.references import check_volume_driver
 from orchestrator.core.store import Snapshot, kinds
@@ -30,7 +30,7 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
     Raises SwarmError."""
     if not is_volume_name(spec.name):
         raise InvalidArgument(f"name: {spec.name!r} is too short; no task could mount this volume")
-    check_secret(snapshot, spec.backups)
+    check_backup_secret(snapshot, spec.backups)
     check_single_writer_label(snapshot, spec)
     mounts = [each for one in snapshot.services for each in volume_mounts(one.spec.task) if each.source == spec.name]
     for mount in mounts:
@@ -51,7 +51,7 @@ def check_new_pattern(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
         raise InvalidArgument(f'the pattern "{spec.name}" would give its volumes nothing; add --copies or --backup-to')
     if len(snapshot.table(kinds.VOLUME_PATTERN)) >= MAX_PATTERNS:
         raise ResourceExhausted(f"a swarm has at most {MAX_PATTERNS} patterns of volumes; remove one first")
-    check_secret(snapshot, spec.backups)
+    check_backup_secret(snapshot, spec.backups)
 
 
 def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpec) -> None:
@@ -59,7 +59,7 @@ def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpe
         raise InvalidArgument(
             f'options: the driver and options of volume "{old.name}" cannot change; create another volume'
         )
-    check_secret(snapshot, new.backups)
+    check_backup_secret(snapshot, new.backups)
     check_single_writer_label(snapshot, new)
     if new.copies.count or new.backups.target:
         check_one_primary_node(snapshot, new.name)

@@ -29,7 +29,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.mesh_keys import RequiredMeshKey, mesh_key_for_tasks
-from orchestrator.core.queries.plugins import plugins_of, volume_driver_on_node
+from orchestrator.core.queries.plugins import volume_driver_on_node, volume_plugins_of
 from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.replica_volumes import exclusive_volumes
@@ -187,7 +187,8 @@ def requirements_of_spec(spec: TaskSpec, key: RequiredMeshKey | None = None) -> 
 def all_node_requirements(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> NodeRequirements:
     """All that a task spec requires of a node, including what the tasks' networks, volumes and team require."""
     demand = replace(
-        requirements_of_spec(spec, mesh_key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec)
+        requirements_of_spec(spec, mesh_key_for_tasks(snapshot, service_id, spec)),
+        plugins=volume_plugins_of(snapshot, spec),
     )
     service = snapshot.services.get(service_id)
     if service and (ranges := [port for port in service.spec.ports if port.further_ports and not is_ingress(port)]):

@@ -9,7 +9,7 @@ from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.core.store.tables import node_name
 
 
-def plugins_of(snapshot: Snapshot, task: TaskSpec) -> list[str]:
+def volume_plugins_of(snapshot: Snapshot, task: TaskSpec) -> list[str]:
     """The drivers of the task's volumes, without `local`."""
     declared = snapshot.table(kinds.VOLUME)
     specs = ((declared.get(mount.declared.id) or mount.volume).spec for mount in task.container.mounts)

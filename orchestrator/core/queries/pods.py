@@ -60,7 +60,7 @@ def pod_of(snapshot: Snapshot, service_id: str) -> Pod | None:
         return None
     sidecars = []
     for sidecar in sorted(snapshot.services.using_network_of(main.spec.name), key=lambda each: each.spec.name):
-        with suppress(Exception):  # `check_pod` raises it again
+        with suppress(Exception):  # `raise_suppressed_pod_error` raises it again
             if _belongs_to_pod(sidecar, main):
                 sidecars.append(sidecar)
     pod = Pod(main, sidecars)
@@ -79,7 +79,7 @@ def main_service_of(snapshot: Snapshot, service_id: str) -> Service | None:
     return pod.main if pod is not None and pod.main.id != service_id else None
 
 
-def check_pod(snapshot: Snapshot, service_id: str) -> None:
+def raise_suppressed_pod_error(snapshot: Snapshot, service_id: str) -> None:
     """Repeats the test of whether the service belongs to a pod, and lets any exception from it propagate.
 
     `pod_of` suppresses such an exception, so that one broken spec does not affect other services, and users can still

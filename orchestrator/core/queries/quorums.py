@@ -69,7 +69,7 @@ def has_majority(members: Sequence[QuorumMember]) -> bool:
     return sum(each.is_healthy for each in members) >= majority_of(len(members))
 
 
-def keeps_majority(members: int, healthy: int) -> bool:
+def leaves_enough_members(members: int, healthy: int) -> bool:
     """Whether planned work, such as an update, may go on if it leaves only `healthy` of the `members` healthy.
 
     A majority must stay healthy. But one member may always be down, or a quorum of one or two could never change."""

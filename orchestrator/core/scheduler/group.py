@@ -32,7 +32,7 @@ from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.admission import why_node_lacks_task_data
-from orchestrator.core.volumes.anonymous_waits import why_waits_for_last_write
+from orchestrator.core.volumes.anonymous_waits import why_waits_for_old_task_to_stop
 from orchestrator.core.volumes.companions import Companions
 from orchestrator.core.volumes.contents import node_yet_to_report_volumes
 from orchestrator.core.volumes.directories import directories_pinning_task
@@ -49,7 +49,7 @@ from orchestrator.core.volumes.slots import (
 )
 from orchestrator.core.volumes.waits import (
     REMOVED,
-    status_for_location,
+    status_for_unusable_data_node,
     why_cannot_start_on_primary,
     why_volume_state_is_unknown,
     why_waits_for_missing_files,
@@ -59,7 +59,7 @@ from orchestrator.core.volumes.writers import StoppingWriters
 
 
 @dataclass
-class RevisionGroup:
+class RevisionPlacer:
     """Places the waiting tasks of one revision, each on the node with its slot's data if it has any."""
 
     assigner: Assigner
@@ -93,7 +93,7 @@ class RevisionGroup:
     def _depends_on_anonymous_volume(self, task: Task) -> bool:
         return bool(
             anonymous.anonymous_volumes_inherited_by(self.snapshot, task)
-            or why_waits_for_last_write(self.snapshot, task)
+            or why_waits_for_old_task_to_stop(self.snapshot, task)
         )
 
     def _volumes_with_primary(self, task: Task) -> list[Volume]:
@@ -115,7 +115,7 @@ class RevisionGroup:
             return Waiting(message)
         return (
             why_waits_for_old_writer(self.snapshot, task, self.spec)
-            or why_waits_for_last_write(self.snapshot, task)
+            or why_waits_for_old_task_to_stop(self.snapshot, task)
             or why_waits_for_removed_node(self.snapshot, task, self.spec)
             or why_volume_state_is_unknown(self.snapshot, volumes)
             or why_cannot_start_on_primary(self.snapshot, task, [each for each in volumes if each.home.node_id])
@@ -204,7 +204,7 @@ class RevisionGroup:
 
     def _status_waiting_for_data_node(self, location: DataLocation, why: str) -> Waiting:
         self.wakes.append(location.awaited_until)
-        return status_for_location(self.snapshot, self.spec, location, why)
+        return status_for_unusable_data_node(self.snapshot, self.spec, location, why)
 
     def _place_on_preassigned_node(self, task: Task) -> Iterable[Change]:
         """Places a task whose node a global service or rebalancing has chosen."""

@@ -57,7 +57,7 @@ class QuorumMemberCounts:
         return self._nodes[node.id], self._zones[zone_of(node)] or self._nodes[node.id]
 
 
-def ranking_for_move(
+def node_sort_key_for_move(
     snapshot: Snapshot, service: Service, leaving: Collection[MemberId]
 ) -> Callable[[Node], list[int]]:
     """Returns a sort key that ranks target nodes for slots that move with their volumes. The lowest is best.
@@ -68,4 +68,4 @@ def ranking_for_move(
     crowds = QuorumMemberCounts(snapshot, places if forms_quorum(snapshot, service) else {}, leaving)
     replicas = (node_id for id_, node_id in places.items() if node_id and id_[0] == service.id and id_ not in leaving)
     spread = TaskSpread(snapshot, service.spec.task.placement.spread, replicas)
-    return lambda node: [*crowds.on_node_and_in_zone(node), *spread.crowding(node)]
+    return lambda node: [*crowds.on_node_and_in_zone(node), *spread.task_counts_around(node)]

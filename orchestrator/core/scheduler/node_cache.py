@@ -55,7 +55,7 @@ class NodeCache:
         """Marks the nodes with exited tasks of a changed service to be counted again.
 
         The service's spec decides whether an exited task's resources stay reserved for its successor."""
-        self._touched.update(snapshot.tasks.nodes_with_exited(service_id))
+        self._touched.update(snapshot.tasks.node_ids_with_exited_tasks(service_id))
 
     def touch_uncommitted_changes(self, snapshot: Snapshot, changes: Iterable[Change]) -> None:
         """Marks nodes to be counted again if these uncommitted changes affect them. `snapshot` does not contain the changes."""

@@ -84,7 +84,7 @@ class TaskSpread:
         branches = branches_of(node, self._preferences)
         return [*branches, (*(branches[-1] if branches else ()), node.id)]
 
-    def crowding(self, node: Node) -> list[int]:
+    def task_counts_around(self, node: Node) -> list[int]:
         """The numbers of tasks in the node's branches, and last on the node. The next task belongs where this is lowest."""
         return [self._tasks[branch] for branch in self._branches_down_to_node(node)]
 

@@ -29,7 +29,7 @@ from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId
 from orchestrator.core.scheduler.assignment import Assigner
 from orchestrator.core.scheduler.deadlocks import break_update_deadlock
-from orchestrator.core.scheduler.group import RevisionGroup
+from orchestrator.core.scheduler.group import RevisionPlacer
 from orchestrator.core.scheduler.move_room import MoveReservations
 from orchestrator.core.scheduler.node_cache import STEP, NodeCache
 from orchestrator.core.scheduler.rollback_room import RollbackReservations
@@ -77,7 +77,7 @@ def step(
             successors.release_reservations(tasks)
             shared = (sharing or companions_by_revision(snapshot, [revision]))[revision.id]
             assigner = Assigner(snapshot, revision, cache, now, members)
-            group = RevisionGroup(assigner, shared, dict(new_primaries), writers)
+            group = RevisionPlacer(assigner, shared, dict(new_primaries), writers)
             needs_room = revision.spec.task.reservations.ByteSize() or any(task.host_ports for task in tasks)
             closed = chain(
                 rollback_room.reservations_to_leave_free(revision), move_room.reservations_to_leave_free(tasks)

@@ -25,7 +25,7 @@ from orchestrator.core.services.revisions import next_revision
 from orchestrator.core.services.rollbacks import save_routes_in_revision
 from orchestrator.core.services.routes import take_routes_from_stack
 from orchestrator.core.services.secret_variables import check_new_secret_variables
-from orchestrator.core.services.verdicts import last_successful_revision_id, successful_revisions_with
+from orchestrator.core.services.verdicts import last_successful_revision_id, successful_revision_numbers_including
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.volumes.left_directories import inherited_directories
 
@@ -109,7 +109,7 @@ def update_service(
         written = Update(revision)
     changed.ClearField("canary")
     changed.previous_revision_id = last_successful_revision_id(snapshot, service)
-    changed.served_revisions[:] = successful_revisions_with(snapshot, service, changed.previous_revision_id)
+    changed.served_revisions[:] = successful_revision_numbers_including(snapshot, service, changed.previous_revision_id)
     changed.revision_id = revision.id
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused

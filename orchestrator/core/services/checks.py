@@ -7,7 +7,7 @@ from swarm.basics.names import STACK_LABEL, WIREGUARD_PORTS
 from swarm.specs.networking.ports import port_keys
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, PortConfig, Service, ServiceSpec
 
-from orchestrator.core.allocator.networks import needs_mesh
+from orchestrator.core.allocator.networks import needs_wireguard_mesh
 from orchestrator.core.store import Snapshot
 
 
@@ -80,7 +80,7 @@ def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: 
 def _check_wireguard_ports_unused(snapshot: Snapshot, spec: ServiceSpec) -> None:
     """Raises FailedPrecondition if the service publishes a port that the WireGuard tunnels between the nodes use."""
     port = published_wireguard_port(spec.ports)
-    if port and needs_mesh(snapshot):
+    if port and needs_wireguard_mesh(snapshot):
         raise FailedPrecondition(
             f'service "{spec.name}": {port}/udp is the swarm\'s own port, for encrypted networks; choose another'
         )

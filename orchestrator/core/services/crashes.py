@@ -60,7 +60,7 @@ def crash_loop_began_at(service: types.Service, tasks: Sequence[types.Task], now
     return min(filter(None, map(_last_crash_series_began_at, looping)), default=0.0)
 
 
-def last_crash(snapshot: Snapshot, service: types.Service, now: float) -> types.Task | None:
+def last_task_of_crash_loop(snapshot: Snapshot, service: types.Service, now: float) -> types.Task | None:
     """The task that crashed last, if the current revision is in a crash loop.
 
     None if there is no loop, or if the cause lies outside the task, such as a restart of its host."""

@@ -15,7 +15,7 @@ from orchestrator.core.services.update_defaults import (
     client_ports_of_service,
     effective_parallelism,
     effective_update_config,
-    has_sidecar_outside_pod,
+    has_separately_updated_sidecar,
     serving_task,
     sidecar_forces_stop_first,
     why_tasks_cannot_overlap,
@@ -56,7 +56,7 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
         or is_singleton(spec)
         or ports & DATABASE_PORTS
         or has_single_sidecar
-        or has_sidecar_outside_pod(snapshot, service)
+        or has_separately_updated_sidecar(snapshot, service)
     ):
         return [warning]  # start-first would do harm, or would not help
     if not all(map(is_ingress, spec.ports)):

@@ -150,7 +150,7 @@ def undo_failed_command(
     return AdmittedChanges(undone.changes, [*undone.warnings, *notes])
 
 
-def result_if_nothing_failed(
+def result_if_no_failed_change_to_undo(
     snapshot: Snapshot, service: types_pb2.Service, user: str, now: float
 ) -> AdmittedChanges | None:
     """The result of `rollback --if-failed`, if the user has no failed change to undo. None otherwise."""

@@ -22,7 +22,11 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.volumes.directories import directories_pinning_task
-from orchestrator.core.volumes.shared_storage import allowed_nodes, has_several_allowed_nodes, mounts_of_shared_storage
+from orchestrator.core.volumes.shared_storage import (
+    has_several_allowed_nodes,
+    mounts_of_shared_storage,
+    nodes_meeting_constraints,
+)
 from orchestrator.core.volumes.slot_data import placeholder_task
 from orchestrator.core.volumes.slots import local_volume_names
 from orchestrator.validation.services import starts_first
@@ -125,7 +129,7 @@ def _may_run_on_excluded_node(snapshot: Snapshot, service: Service) -> bool:
     used = {
         task.node_id for task in snapshot.tasks.of_service(main.id) if task.node_id and not is_confirmed_stopped(task)
     }
-    return not used <= {node.id for node in allowed_nodes(snapshot, main.id, main.spec.task)}
+    return not used <= {node.id for node in nodes_meeting_constraints(snapshot, main.id, main.spec.task)}
 
 
 def _must_be_only_writer(snapshot: Snapshot, service: Service, replicas: int) -> bool:

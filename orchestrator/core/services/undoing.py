@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec
 
 from orchestrator.core.queries.update_status import is_automatic_rollback, set_update_status
 from orchestrator.core.services.revisions import next_revision
-from orchestrator.core.services.verdicts import last_successful_revision_id, successful_revisions_with
+from orchestrator.core.services.verdicts import last_successful_revision_id, successful_revision_numbers_including
 from orchestrator.core.store import Change, Create, Snapshot, copy_of
 
 
@@ -73,7 +73,7 @@ def undo_service_change(
 
     back = _revision_with_same_tasks(snapshot, service, safe, target) or new_revision(safe)
     changed.spec.CopyFrom(spec)
-    changed.served_revisions[:] = successful_revisions_with(snapshot, service, served.id if served else "")
+    changed.served_revisions[:] = successful_revision_numbers_including(snapshot, service, served.id if served else "")
     changed.rolled_back_revisions[:] = _revision_numbers_to_skip(snapshot, changed, back)
     if spec.task != safe.task:
         changed.revision_id, changed.previous_revision_id = new_revision(spec).id, back.id

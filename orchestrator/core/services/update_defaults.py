@@ -43,7 +43,7 @@ def has_safe_updates(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
     return swarm_has_safe_updates(snapshot) and not spec.docker_defaults and not is_job(spec)
 
 
-def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+def gets_default_order_and_failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
     """Whether the swarm's defaults apply to the service's failure action and update order, if it leaves them unset."""
     return has_safe_updates(snapshot, spec) and not _may_be_used_as_job(snapshot, spec)
 
@@ -65,7 +65,7 @@ def _may_be_used_as_job(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 def effective_failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.FailureAction.ValueType:
     """The service's failure action for updates. If it sets none and the swarm's defaults apply, that is a rollback."""
-    if not spec.update.failure_action and has_safe_defaults(snapshot, spec):
+    if not spec.update.failure_action and gets_default_order_and_failure_action(snapshot, spec):
         return types.FAILURE_ACTION_ROLLBACK
     return spec.update.failure_action
 
@@ -79,7 +79,7 @@ def default_update_order(snapshot: Snapshot, service: types.Service) -> types.Up
     spec = service.spec
     if forms_quorum(snapshot, service):
         return types.UPDATE_ORDER_STOP_FIRST  # two tasks of a slot would claim to be the same member
-    if not has_safe_defaults(snapshot, spec):
+    if not gets_default_order_and_failure_action(snapshot, spec):
         return types.UPDATE_ORDER_UNSPECIFIED
     if spec.update.order:
         return spec.update.order  # the user knows whether two tasks may run at once, also in a rollback
@@ -126,7 +126,7 @@ def client_ports(task: types.Task) -> set[int]:
     return {port for port in task.status.open_ports if port in DATABASE_PORTS or port not in METRICS_PORTS}
 
 
-def has_sidecar_outside_pod(snapshot: Snapshot, service: types.Service) -> bool:
+def has_separately_updated_sidecar(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether another service uses this one's network namespace, but its tasks are not replaced together with this one's.
 
     Such a sidecar joins a new task only after the old one has exited. The open ports may be the sidecar's own."""
@@ -171,7 +171,7 @@ def _reasons_against_overlap(snapshot: Snapshot, service: types.Service) -> Iter
         yield from (
             f"its sidecar {sidecar.spec.name} {use}" for use in _describe_exclusive_resources(sidecar.spec.task)
         )
-    if has_sidecar_outside_pod(snapshot, service):
+    if has_separately_updated_sidecar(snapshot, service):
         yield "another service uses its network"
     if not all(map(is_ingress, spec.ports)):
         yield "it uses a host port"
@@ -206,7 +206,7 @@ def active_update_config(service: Service) -> UpdateConfig:
     return service.spec.rollback if follows_rollback_settings(service) else service.spec.update
 
 
-def parallelism_advice(snapshot: Snapshot, service: Service, count: int) -> str:
+def advice_to_set_parallelism(snapshot: Snapshot, service: Service, count: int) -> str:
     """Advice with the command that sets only the parallelism of the current update or rollback.
 
     The command has `--detach`, because this advice is given while replicas are missing, and the command would wait for them."""

@@ -68,7 +68,7 @@ def _has_crashed_in_update(service: types.Service, task: types.Task) -> bool:
     return has_crashed(task) and not task.canary and not is_rollback(service)
 
 
-def crash_after_update(snapshot: Snapshot, service: types.Service, before: types.UpdateStatus) -> str:
+def describe_crash_after_update(snapshot: Snapshot, service: types.Service, before: types.UpdateStatus) -> str:
     """Says which task has crashed since the update completed, if that fails the update. Otherwise empty.
 
     Only the release of a stack calls this, while it still waits for its other services.
@@ -201,7 +201,9 @@ def last_successful_revision_id(snapshot: Snapshot, service: types.Service) -> s
     )
 
 
-def successful_revisions_with(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
+def successful_revision_numbers_including(
+    snapshot: Snapshot, service: types.Service, revision_id: str
+) -> Sequence[int]:
     """The numbers of the revisions that have run successfully (`Service.served_revisions`), with this revision added."""
     revision = snapshot.revisions.get(revision_id)
     if revision is None:
@@ -221,7 +223,7 @@ def success_by_revision(snapshot: Snapshot, service: types.Service) -> dict[str,
         if is_stuck_in_paused_update(snapshot, service)
         else last_successful_revision_id(snapshot, service)
     )
-    served = successful_revisions_with(snapshot, service, last if has_begun else "")
+    served = successful_revision_numbers_including(snapshot, service, last if has_begun else "")
     return {
         revision.id: revision.number in served
         for revision in snapshot.revisions.of_service(service.id)

@@ -15,7 +15,7 @@ WATCH_PERIOD = 30.0  # seconds; on a busy host, a Celery worker with a missing i
 WHY_WATCHED = f"is watched for {WATCH_PERIOD:g} s, because it has neither a port nor a health check"
 
 
-def worker_watched_until(snapshot: Snapshot, service: types.Service, now: float) -> float | None:
+def longer_monitoring_ends_at(snapshot: Snapshot, service: types.Service, now: float) -> float | None:
     """The wall-clock time until which an update waits to see whether its first new task crashes, or None."""
     # A new task reports its ports a moment after its start, so those of the old version count too.
     revision_ids = (service.revision_id, service.previous_revision_id)

@@ -34,7 +34,7 @@ def acyclic[T: type](kind: T) -> T:
     return kind
 
 
-def exempt_store() -> None:
+def exempt_store_from_gc() -> None:
     """Makes the garbage collector ignore all objects that exist now, and all later tasks, nodes and other `acyclic` objects.
 
     Call it when a manager has started.

@@ -20,7 +20,7 @@ METHOD = f"{VERSION} with protobuf {google.protobuf.__version__}"
 type Difference = frozenset[tuple[str, int]]  # the kinds that differ, each with the XOR of both hashes
 
 
-def hashes_of(snapshot: Snapshot) -> dict[str, int]:
+def hashes_by_kind(snapshot: Snapshot) -> dict[str, int]:
     """A hash of 64 bits for each kind, by its name. It reads every object, so it also notices one that was changed in place."""
     hashes = dict.fromkeys(KINDS, 0)
     obj: Any

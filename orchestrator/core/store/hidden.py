@@ -29,7 +29,7 @@ def keep_hidden_fields(new: Any, old: Any) -> None:
             FieldMask(paths=[path]).MergeMessage(old, new)
 
 
-def values_at(obj: Any, paths: Iterable[str]) -> list[Any]:
+def field_values_at(obj: Any, paths: Iterable[str]) -> list[Any]:
     """The values of the fields at the dotted `paths`, such as `spec.data`."""
     return [getattr(*_parent_and_field_name(obj, path)) for path in paths]
 

@@ -22,13 +22,13 @@ class NewerVersion(InternalError):
     """A newer version of this program wrote the log or a Raft snapshot."""
 
 
-def level_of(cluster: Cluster | None) -> int:
+def write_level_of(cluster: Cluster | None) -> int:
     """The feature level at which the managers write."""
     return max(OLDEST, cluster.feature_level if cluster is not None else 0)
 
 
 def stored_level(cluster: Cluster | None) -> int:
-    """The feature level of the stored objects. It may be below `level_of` until the leader has migrated them."""
+    """The feature level of the stored objects. It may be below `write_level_of` until the leader has migrated them."""
     return max(1, cluster.feature_level if cluster is not None else 0)
 
 

@@ -77,7 +77,7 @@ def finish_draft[K, V](draft: Draft[K, V]) -> Mapping[K, V]:
     return draft if len(draft) <= LARGEST_DICT else _with_entries(HashTrieMap(), draft)
 
 
-def interruptible[V](items: Iterable[V]) -> Iterator[V]:
+def iterate_interruptibly[V](items: Iterable[V]) -> Iterator[V]:
     """Yields the items through Python code, so that other threads can run in between.
 
     `list` of a trie with 100,000 entries would otherwise block them for 0.3 s.

@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.store.maps import EMPTY, Draft, FilteredMapping, finish_draft, interruptible, open_draft
+from orchestrator.core.store.maps import EMPTY, Draft, FilteredMapping, finish_draft, iterate_interruptibly, open_draft
 from orchestrator.core.store.objects import StoreObject
 
 type IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
@@ -68,7 +68,7 @@ class Table[T: StoreObject]:
         return len(self._objects)
 
     def __iter__(self) -> Iterator[T]:
-        return interruptible(self._objects.values())
+        return iterate_interruptibly(self._objects.values())
 
     def ids(self) -> Iterable[str]:
         return self._objects.keys()
@@ -204,7 +204,7 @@ class NodeTable(Table[Node]):
         """The nodes that have kept files whose checksums differed between this volume and its replicated copy."""
         return self._find("differing files", name)
 
-    def with_volume_history(self, name: str) -> tuple[Node, ...]:
+    def with_possibly_conflicting_files(self, name: str) -> tuple[Node, ...]:
         """The nodes whose files of this volume could conflict with those of other nodes.
 
         Either the managers have or had chosen one node whose files of this volume are in use, or these files have

@@ -28,7 +28,7 @@ from orchestrator.core.store.maps import (
     Draft,
     FilteredMapping,
     finish_draft,
-    interruptible,
+    iterate_interruptibly,
     open_draft,
 )
 from orchestrator.core.store.states import is_confirmed_stopped, is_healthy, is_wanted
@@ -126,7 +126,7 @@ class TaskTable(Table[Task]):
         return self._tallies.get((name, owner), EMPTY)
 
     def _with_ids(self, ids: Iterable[str]) -> Iterator[Task]:
-        return interruptible(filter(None, map(self._objects.get, ids)))
+        return iterate_interruptibly(filter(None, map(self._objects.get, ids)))
 
     def of_service(self, service_id: str) -> Iterator[Task]:
         objects = self._objects
@@ -137,7 +137,7 @@ class TaskTable(Table[Task]):
         # Slots are usually numbered with few gaps, and a trie finds a key three times as fast as it lists one.
         slots = self._by_service.get(service_id, EMPTY)
         numbers = list(islice(filter(slots.__contains__, range(1, 2 * len(slots) + 1)), len(slots)))
-        return numbers if len(numbers) == len(slots) else interruptible(slots)
+        return numbers if len(numbers) == len(slots) else iterate_interruptibly(slots)
 
     def slots(
         self, service_id: str, keys: Iterable[SlotKey] | None = None
@@ -182,7 +182,7 @@ class TaskTable(Table[Task]):
         """The node's exited tasks in one of the groups that `exited_groups` returns."""
         return self._with_ids(self._tally("exited", f"{node_id}/{revision_id}/{needs_more}"))
 
-    def nodes_with_exited(self, service_id: str) -> Iterable[str]:
+    def node_ids_with_exited_tasks(self, service_id: str) -> Iterable[str]:
         """The ids of the nodes with tasks of the service that have exited and are not marked for shutdown.
 
         Completed tasks of jobs are left out."""

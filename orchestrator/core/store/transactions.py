@@ -151,7 +151,7 @@ class Transactions:
 
     def level(self) -> int:
         """The feature level (the version of the log's format) at which entries are written."""
-        return levels.level_of(self._store.snapshot().cluster)
+        return levels.write_level_of(self._store.snapshot().cluster)
 
     def may_write(self) -> bool:
         """Whether this manager leads and has applied all entries of earlier terms."""

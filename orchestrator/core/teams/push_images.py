@@ -60,7 +60,7 @@ def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
     )
 
 
-def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterable[str]) -> None:
+def check_built_image_names(snapshot: Snapshot, source: SourceSpec, references: Iterable[str]) -> None:
     """Raises PermissionDenied if a build would replace an image that others own or run, InvalidArgument for a bad name."""
     others = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) != source.name)
     shared = {repository_prefix(snapshot, each.image) for each in _containers_with_images(snapshot, others)}

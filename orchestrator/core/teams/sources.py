@@ -24,7 +24,7 @@ from swarm.v1.teams_pb2 import BuildLimits, TeamSpec
 from swarm.v1.users_pb2 import Membership, Rights
 
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.teams.push_images import check_built_names, rights_to_build
+from orchestrator.core.teams.push_images import check_built_image_names, rights_to_build
 from orchestrator.core.teams.pushes import check_build_network
 from orchestrator.core.teams.settings import forbidden_settings
 
@@ -81,7 +81,7 @@ def with_source_rights(snapshot: Snapshot, peer: Peer) -> Peer:
     return replace(holding(peer, [rights]), followed_stack=source.spec.name)
 
 
-def check_stack_name(peer: Peer, stack: str) -> None:
+def check_source_deploys_own_stack(peer: Peer, stack: str) -> None:
     if peer.followed_stack not in ("", stack):
         raise PermissionDenied(f'{peer.name!r} may deploy only the stack "{peer.followed_stack}"')
 
@@ -90,7 +90,7 @@ def admit_release(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -
     """Checks the request of a deployment from Git, and sets its commit and options from the stored source.
 
     Raises PermissionDenied, Unauthenticated."""
-    check_stack_name(peer, request.name)
+    check_source_deploys_own_stack(peer, request.name)
     source, contents = source_deployed_by(snapshot, peer), request.contents
     check_pushed_settings(source, (*contents.services, *contents.networks, *contents.volumes))
     # A check also runs with the settings of the current release, which an administrator may have deployed.
@@ -112,7 +112,7 @@ def limit_build_request(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
     check_pushed_settings(source, [request.options])
     team = team_of_source(snapshot, source)
     if team is None:
-        check_built_names(snapshot, source.spec, request.options.tags)
+        check_built_image_names(snapshot, source.spec, request.options.tags)
         check_build_network(snapshot, source.spec.name, request.options.network)
         request.options.limits.CopyFrom(BuildLimits(images=rights_to_build(snapshot, source.spec), urls=True))
     # A team's limit applies even if it is 0, which means no limit.
@@ -128,7 +128,7 @@ def check_published_image_names(snapshot: Snapshot, peer: Peer, names: Iterable[
     The check of the build is not enough, because a multi-platform image gets its names only after its builds. Raises
     PermissionDenied, Unauthenticated."""
     if peer.followed_stack and not (source := source_deployed_by(snapshot, peer)).team_id:
-        check_built_names(snapshot, source.spec, names)
+        check_built_image_names(snapshot, source.spec, names)
 
 
 def check_pushed_settings(source: Source, messages: Iterable[Message]) -> None:

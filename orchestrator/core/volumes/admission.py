@@ -17,9 +17,9 @@ from orchestrator.core.volumes.contents import conflict_on, contents_on_node, kn
 from orchestrator.core.volumes.directories import directories_pinning_task
 from orchestrator.core.volumes.replicas import why_volume_is_taken
 from orchestrator.core.volumes.slots import (
-    has_single_slot,
     is_used_by_other_slot,
     local_volume_names,
+    uses_volume_in_single_slot,
     volume_locations_of_slot,
 )
 from orchestrator.core.volumes.waits import status_for_conflict, status_for_slot_data, status_for_split_data
@@ -40,7 +40,11 @@ def why_node_lacks_task_data(snapshot: Snapshot, task: Task, spec: TaskSpec, nod
         name = in_slot(source, task.service_name, task.slot)
         if conflict := conflict_on(snapshot, name, node):
             return status_for_conflict(snapshot, name, conflict)
-        is_new = name not in known and service is not None and (has_single_slot(service, name) or bool(directories))
+        is_new = (
+            name not in known
+            and service is not None
+            and (uses_volume_in_single_slot(service, name) or bool(directories))
+        )
         volume = snapshot.volumes.in_slot(name, task.service_name, task.slot) or volume_named(snapshot, name)
         if has_primary(volume) or not (is_new or known.get(name, "") not in ("", node.id)):
             continue  # thousands of nodes may have a volume of this name, so do not list them

@@ -118,7 +118,7 @@ def has_other_image(snapshot: Snapshot, task: Task, spec: ServiceSpec) -> bool:
     return revision is not None and not is_same_image(revision.spec, spec)
 
 
-def may_leave_anonymous_data(snapshot: Snapshot, task: Task) -> bool:
+def may_pass_on_anonymous_data(snapshot: Snapshot, task: Task) -> bool:
     """Whether a task has, or may still write, an anonymous volume that its slot's next task gets."""
     if not task.status.anonymous_volumes or (service := snapshot.services.get(task.service_id)) is None:
         return False

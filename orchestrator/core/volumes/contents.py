@@ -272,18 +272,18 @@ class ContentsConflict:
         return f"on {self.node_name} lacks writes of {others}"
 
 
-def may_conflict(snapshot: Snapshot, name: str, also: str = "") -> bool:
+def may_have_conflicting_contents(snapshot: Snapshot, name: str, also: str = "") -> bool:
     """Whether any contents of the volume have a version history, without which there can be no conflict.
 
     This is a quick check for volumes that thousands of nodes have."""
-    volume, related = snapshot.table(kinds.VOLUME).by_name(name), snapshot.nodes.with_volume_history(name)
+    volume, related = snapshot.table(kinds.VOLUME).by_name(name), snapshot.nodes.with_possibly_conflicting_files(name)
     ignored = untrusted_node_ids(snapshot, name) - {also} if related else set()
     return any(node.id not in ignored for node in related) or (volume is not None and volume.backup.HasField("newest"))
 
 
 def conflict_on(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict | None:
     """Why tasks must not use the volume on this node. None if they may."""
-    if not may_conflict(snapshot, name, node.id):
+    if not may_have_conflicting_contents(snapshot, name, node.id):
         return None
     found, volume = known_contents(snapshot, name, also=node.id), snapshot.volumes.on_node(name, node.id)
     is_primary = volume is not None and volume.home.node_id == node.id

@@ -50,7 +50,7 @@ class RequirementsCache:
     def of_services_using(self, snapshot: Snapshot, volume: Volume) -> Sequence[NodeRequirements]:
         """What each service that uses the volume requires of a node, such as its constraints and platform."""
         users, known = list(services_using_volume(snapshot, volume)), self._of_service
-        known |= {each.id: demand_on_copy_node(snapshot, each) for each in users if each.id not in known}
+        known |= {each.id: requirements_for_copy_node(snapshot, each) for each in users if each.id not in known}
         return [known[each.id] for each in users]
 
     def nodes_unable_to_run_set(self, snapshot: Snapshot, volume: Volume) -> set[str]:
@@ -189,7 +189,7 @@ def rank_copy_nodes(
     return sorted(nodes, key=lambda node: (not can_run_tasks(node, demands), node.id in unfit_for_set))
 
 
-def sibling_volumes(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
+def volumes_mounted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes of the services that use this one. A task needs them all on one node."""
     return [snapshot.volumes[id_] for id_ in sorted(RequirementsCache().ids_of_volumes_mounted_with(snapshot, volume))]
 
@@ -204,11 +204,11 @@ def can_receive_volume(node: Node | None) -> bool:
     )
 
 
-def demands_of_volume_users(snapshot: Snapshot, volume: Volume) -> Sequence[NodeRequirements]:
+def requirements_of_services_using(snapshot: Snapshot, volume: Volume) -> Sequence[NodeRequirements]:
     return RequirementsCache().of_services_using(snapshot, volume)
 
 
-def demand_on_copy_node(snapshot: Snapshot, service: Service) -> NodeRequirements:
+def requirements_for_copy_node(snapshot: Snapshot, service: Service) -> NodeRequirements:
     """What the service's tasks need from a node that holds a copy.
 
     Network encryption keys and plugins are left out: a node lacks those for a moment after it starts, which must not move

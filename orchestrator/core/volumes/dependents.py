@@ -25,7 +25,7 @@ from orchestrator.core.volumes.slot_data import slot_numbers
 _WITH_DATA: WeakKeyDictionary[Snapshot, list[Service]] = WeakKeyDictionary()  # the advice for each waiting service asks
 
 
-def warn_of_dependents(snapshot: Snapshot, emptied: Iterable[Service]) -> str:
+def describe_dependents_at_risk(snapshot: Snapshot, emptied: Iterable[Service]) -> str:
     """A warning that names the other services with data whose settings mention one of the `emptied` services.
 
     It ends with a space, unless it is empty."""

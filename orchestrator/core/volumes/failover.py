@@ -32,7 +32,7 @@ from orchestrator.core.volumes.contents import (
     is_up_to_date,
     known_contents,
 )
-from orchestrator.core.volumes.copies import can_run_tasks, demands_of_volume_users, sibling_volumes
+from orchestrator.core.volumes.copies import can_run_tasks, requirements_of_services_using, volumes_mounted_with
 from orchestrator.core.volumes.members import quorum_using
 from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
@@ -165,7 +165,7 @@ def copy_for_failover(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None
         counted = [each for each in others if each not in ignored]
         return copy.is_reachable and is_up_to_date(reported, counted) and (is_behind or not was_passed_over)
 
-    beside, demands = _nodes_of_volumes_mounted_with(snapshot, volume), demands_of_volume_users(snapshot, volume)
+    beside, demands = _nodes_of_volumes_mounted_with(snapshot, volume), requirements_of_services_using(snapshot, volume)
     fit = [] if primary.conflict or quorum_using(snapshot, volume) else filter(may_take_over, copies)
 
     def drawbacks(copy: CompleteCopy) -> tuple[bool, bool, int, bool]:
@@ -184,8 +184,8 @@ def _can_fail_over_to_same_node(snapshot: Snapshot, other: Volume, lost: Volume,
     if other.home.node_id != lost.home.node_id:
         return other.home.node_id == node.id
     has_copy = any(copy.node.id == node.id for copy in copies_of(snapshot, other))
-    return has_copy and can_run_tasks(node, demands_of_volume_users(snapshot, other))
+    return has_copy and can_run_tasks(node, requirements_of_services_using(snapshot, other))
 
 
 def _nodes_of_volumes_mounted_with(snapshot: Snapshot, volume: Volume) -> set[str]:
-    return {other.home.next_node_id or other.home.node_id for other in sibling_volumes(snapshot, volume)}
+    return {other.home.next_node_id or other.home.node_id for other in volumes_mounted_with(snapshot, volume)}

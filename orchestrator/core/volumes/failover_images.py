@@ -13,7 +13,7 @@ from swarm.v1.types_pb2 import Node, Service, TaskImage, Volume
 from orchestrator.core.queries.pods import pod_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.copies import can_run_tasks, demand_on_copy_node
+from orchestrator.core.volumes.copies import can_run_tasks, requirements_for_copy_node
 from orchestrator.core.volumes.primary_nodes import services_that_may_use, volumes_needed_together
 
 
@@ -27,7 +27,7 @@ def pod_services(snapshot: Snapshot, service: Service) -> Sequence[Service]:
     return (service,) if pod is None else pod.services
 
 
-def failover_volumes(snapshot: Snapshot, service: Service) -> list[Volume]:
+def volumes_whose_failover_moves(snapshot: Snapshot, service: Service) -> list[Volume]:
     """The volumes whose failover would start tasks of the service on another node."""
     if service.removing or service.spec.task.HasField("one_off"):
         return []
@@ -37,12 +37,14 @@ def failover_volumes(snapshot: Snapshot, service: Service) -> list[Volume]:
 
 def failover_node_ids(snapshot: Snapshot, service: Service) -> set[str]:
     """The ids of the nodes with copies of the volumes whose failover would move the service."""
-    return {copy.node_id for volume in failover_volumes(snapshot, service) for copy in volume.copies}
+    return {copy.node_id for volume in volumes_whose_failover_moves(snapshot, service) for copy in volume.copies}
 
 
 def nodes_able_to_run(snapshot: Snapshot, service: Service, node_ids: Set[str]) -> set[str]:
     """The ids among `node_ids` of the nodes that meet the constraints and the platform of the service and its sidecars."""
-    demands = [demand_on_copy_node(snapshot, each) for each in pod_services(snapshot, service)] if node_ids else []
+    demands = (
+        [requirements_for_copy_node(snapshot, each) for each in pod_services(snapshot, service)] if node_ids else []
+    )
     return {node.id for node in map(snapshot.nodes.get, node_ids) if node is not None and can_run_tasks(node, demands)}
 
 
@@ -55,7 +57,7 @@ def images_of(snapshot: Snapshot, service: Service) -> list[TaskImage]:
     return [TaskImage(name=name, digest=digest, in_swarm=in_swarm) for name, digest, in_swarm in sorted(found)]
 
 
-def services_needing_images(snapshot: Snapshot, node: Node, digests: Set[str]) -> Iterator[str]:
+def service_ids_needing_images(snapshot: Snapshot, node: Node, digests: Set[str]) -> Iterator[str]:
     """The ids of the services for whose failover the node needs an image with one of these digests."""
     volumes = filter(has_failover, snapshot.volumes.with_copy_on(node.id))
     users = {each.id: each for volume in volumes for each in services_that_may_use(snapshot, volume.spec.name)}

@@ -26,7 +26,7 @@ from orchestrator.core.volumes.contents import (
     contents_on_node,
     contents_reported_by,
     known_contents,
-    may_conflict,
+    may_have_conflicting_contents,
     untrusted_node_ids,
 )
 from orchestrator.core.volumes.directories import directories_pinning_task
@@ -157,7 +157,7 @@ def is_superseded_on_node(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether the node's volume is outdated, because a move, failover, promotion or restore has replaced it."""
     if _was_superseded_by_promotion(snapshot, name, node):
         return True
-    if not may_conflict(snapshot, name, node.id):
+    if not may_have_conflicting_contents(snapshot, name, node.id):
         return False
     found, volume = known_contents(snapshot, name, also=node.id), snapshot.volumes.by_name(name)
     if (own := contents_on_node(found, node.id, own=True)) is None:

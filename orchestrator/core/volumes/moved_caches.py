@@ -13,7 +13,7 @@ from orchestrator.core.store.states import has_run
 from orchestrator.core.volumes.primary_nodes import is_primary_lost, services_using_volume
 
 
-def release_lost_cache(snapshot: Snapshot, volume: Volume) -> list[Change]:
+def clear_lost_primary_of_cache(snapshot: Snapshot, volume: Volume) -> list[Change]:
     """The change that clears the lost primary node of a cache volume, so that its tasks start empty. Empty for others.
 
     This waits until a task has run with the volume. Before that, the service might be a database that only its open port

@@ -103,7 +103,7 @@ def _anonymous_volume_names(snapshot: Snapshot, service: str, slot: int) -> list
     return [each.name for each in anonymous.anonymous_volumes_pinning_slot(snapshot, found, slot)] if found else []
 
 
-def has_slot_volumes(task: TaskSpec) -> bool:
+def has_templated_mounts(task: TaskSpec) -> bool:
     return any("{{" in mount.source for mount in task.container.mounts)
 
 
@@ -140,7 +140,7 @@ def _mounted_volume_names(snapshot: Snapshot, service: Service) -> _MountedNames
 
 def slots_with_own_volumes(snapshot: Snapshot, service: Service) -> list[int]:
     """The numbers of the service's slots if their volumes may differ. Otherwise `[0]`, which stands for all slots."""
-    differ = has_slot_volumes(service.spec.task) or snapshot.volumes.namesakes_of(service.spec.name)
+    differ = has_templated_mounts(service.spec.task) or snapshot.volumes.namesakes_of(service.spec.name)
     slots = snapshot.tasks.slots(service.id) if differ or anonymous.has_anonymous_data(snapshot, service) else ()
     return sorted({tasks[0].slot for _, tasks in slots}) or [0]
 
@@ -180,7 +180,7 @@ def is_missing_on_primary(snapshot: Snapshot, volume: Volume) -> bool:
     return node is not None and node.status.state != NODE_STATE_DOWN and has_lost(node, volume)
 
 
-def describe_loss(snapshot: Snapshot, volume: Volume) -> str:
+def describe_lost_primary(snapshot: Snapshot, volume: Volume) -> str:
     """Says where a lost volume is, as in `is on node-1, which is down`. The text follows the volume's name."""
     primary = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
     if is_missing_on_primary(snapshot, volume):
@@ -245,7 +245,7 @@ def copies_to_avoid(
     ]
 
 
-def newest_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
+def best_reachable_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
     """The best copy of the volume on a node that is up, or None.
 
     A node that meets the constraints of the volume's services is preferred, then a copy without wrong files, and then
@@ -269,7 +269,9 @@ def default_copy_to_promote(snapshot: Snapshot, volume: Volume, node_id: str = "
     backup. Writes that only the primary node or other copies have do not matter."""
     copies = copies_of(snapshot, volume)
     copy = (
-        next((each for each in copies if each.node.id == node_id), None) if node_id else newest_copy(snapshot, volume)
+        next((each for each in copies if each.node.id == node_id), None)
+        if node_id
+        else best_reachable_copy(snapshot, volume)
     )
     if copy is None or not is_primary_lost(snapshot, volume):
         return None

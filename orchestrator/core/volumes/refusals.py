@@ -13,7 +13,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.dependents import warn_of_dependents
+from orchestrator.core.volumes.dependents import describe_dependents_at_risk
 from orchestrator.core.volumes.node_data import NodeData, data_existing_only_on, describe_data
 
 _NEVER_MOVES = (
@@ -69,6 +69,8 @@ def _describe_data_at_risk(snapshot: Snapshot, node: Node, found: Sequence[NodeD
             f"a directory never moves: {first}unpin the service from it with `{release}`, "
             f"or let the service start anywhere with `{label}`"
         )
-        if others := warn_of_dependents(snapshot, filter(None, map(snapshot.services.by_name, directory.services))):
+        if others := describe_dependents_at_risk(
+            snapshot, filter(None, map(snapshot.services.by_name, directory.services))
+        ):
             ways.append(others.removesuffix(". "))
     return f'only node "{node_name(node)}" has {describe_data(found)}; {"; ".join(ways)}'

@@ -14,7 +14,7 @@ from orchestrator.core.volumes.contents import (
     conflicting_contents,
     contents_on_node,
     known_contents,
-    may_conflict,
+    may_have_conflicting_contents,
 )
 from orchestrator.core.volumes.usage import service_names_by_volume, tasks_by_node_and_volume
 
@@ -45,7 +45,11 @@ def volumes_protected_from_removal(snapshot: Snapshot, node_id: str, names: Sequ
     response, services = VolumeUsers(), service_names_by_volume(snapshot)
     for name in dict.fromkeys(names):
         response.uses.extend(VolumeUsers.Use(volume=name, service=each) for each in sorted(services.get(name, ())))
-        found = known_contents(snapshot, name, also=node_id) if may_conflict(snapshot, name, node_id) else []
+        found = (
+            known_contents(snapshot, name, also=node_id)
+            if may_have_conflicting_contents(snapshot, name, node_id)
+            else []
+        )
         own = contents_on_node(found, node_id, own=True)
         if own is not None and any(
             conflicting_contents(each.contents, [own]) for each in found if each.node is not None

@@ -58,14 +58,14 @@ def _is_per_node_or_task(mount: Mount) -> bool:
     return differs(mount.source) and not has_storage_of_slot(mount)
 
 
-def allowed_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Iterator[Node]:
+def nodes_meeting_constraints(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Iterator[Node]:
     """The nodes that meet the constraints, whether or not they are available."""
     constraints = all_node_requirements(snapshot, service_id, spec).constraints
     return (node for node in snapshot.nodes if all(each.allows(node) for each in constraints))
 
 
 def has_several_allowed_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> bool:
-    return any(islice(allowed_nodes(snapshot, service_id, spec), 1, None))
+    return any(islice(nodes_meeting_constraints(snapshot, service_id, spec), 1, None))
 
 
 def _may_still_write(snapshot: Snapshot, task: Task) -> bool:
@@ -115,7 +115,7 @@ def why_waits_for_old_writer(snapshot: Snapshot, task: Task, spec: TaskSpec) -> 
             continue
         if old.lease:
             return Waiting(f"waits until the lease of the old task that writes to {storage} has expired")
-        if any(node.id != old.node_id for node in allowed_nodes(snapshot, task.service_id, spec)):
+        if any(node.id != old.node_id for node in nodes_meeting_constraints(snapshot, task.service_id, spec)):
             return _status_for_unreachable_writer(snapshot.nodes[old.node_id], storage)
     return None
 

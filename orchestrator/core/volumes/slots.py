@@ -215,7 +215,7 @@ def _may_have_been_written_since(snapshot: Snapshot, node: Node, name: str, sinc
     return False
 
 
-def has_single_slot(service: Service, name: str) -> bool:
+def uses_volume_in_single_slot(service: Service, name: str) -> bool:
     """Whether the service uses the volume of this name in a single slot."""
     mounts = service.spec.task.container.mounts
     return service.spec.mode.HasField("replicated") and (

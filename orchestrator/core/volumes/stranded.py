@@ -73,7 +73,7 @@ def _locations_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str
     return found
 
 
-def stranded_volumes(snapshot: Snapshot) -> set[str]:
+def stranded_volume_names(snapshot: Snapshot) -> set[str]:
     """The names of the volumes whose slots cannot run on the node that has them."""
     places = (
         each
@@ -145,7 +145,7 @@ def do_all_tasks_share_files(snapshot: Snapshot, volume: Volume) -> bool:
     return not is_spread and len(nodes) <= 1
 
 
-def stranded_locations(snapshot: Snapshot, places: Sequence[SlotDataLocation]) -> list[SlotDataLocation]:
+def lost_or_stranded_locations(snapshot: Snapshot, places: Sequence[SlotDataLocation]) -> list[SlotDataLocation]:
     """The `places` whose nodes are down or removed.
 
     If there are none, the result has those whose slots cannot run on their node for another reason."""

@@ -8,7 +8,7 @@ from swarm.v1.types_pb2 import AVAILABILITY_PAUSE, Node, Service, Volume
 from orchestrator.core.queries.node_filters import NodeRequirements
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
-from orchestrator.core.volumes.copies import can_receive_volume, can_run_tasks, demand_on_copy_node
+from orchestrator.core.volumes.copies import can_receive_volume, can_run_tasks, requirements_for_copy_node
 from orchestrator.core.volumes.groups import MoveGroup, has_unrelated_files
 from orchestrator.core.volumes.primary_nodes import volumes_needed_together
 from orchestrator.core.volumes.room import FreeResources, SlotRequirements, requirements_of_slots
@@ -60,7 +60,7 @@ class MoveTargets:
 
     @cached_property
     def _demands(self) -> list[NodeRequirements]:
-        return [demand_on_copy_node(self._snapshot, service) for service in self._group.services]
+        return [requirements_for_copy_node(self._snapshot, service) for service in self._group.services]
 
     def is_eligible(self, node: Node) -> bool:
         """Whether the node is available, and the placement rules of the group's services allow it.

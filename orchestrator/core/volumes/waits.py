@@ -44,7 +44,7 @@ from orchestrator.core.volumes.members import quorum_using
 from orchestrator.core.volumes.primary_nodes import (
     MISSING,
     copies_of,
-    describe_loss,
+    describe_lost_primary,
     is_missing_on_primary,
     is_primary_lost,
     must_stop_service,
@@ -84,7 +84,7 @@ def needs_user_decision(task: Task) -> bool:
     return (remedy := remedy_of(task)) is not None and remedy.cause != Remedy.CAUSE_UNSPECIFIED
 
 
-def status_for_location(snapshot: Snapshot, spec: TaskSpec, location: DataLocation, why: str) -> Waiting:
+def status_for_unusable_data_node(snapshot: Snapshot, spec: TaskSpec, location: DataLocation, why: str) -> Waiting:
     """Builds the status of a task whose data is on a node that cannot run it. `why` follows the node's name in it."""
     match location.data:
         case Volume() as volume:
@@ -183,7 +183,7 @@ def why_volume_state_is_unknown(snapshot: Snapshot, volumes: Sequence[Volume]) -
         if (
             has_primary(volume)
             and not volume.home.node_id
-            and (problem := describe_undecided_contents(snapshot, volume))
+            and (problem := describe_competing_contents(snapshot, volume))
         ):
             problem = f"its volume {volume.spec.name} {problem}"
             return status_for_unavailable_data(
@@ -192,7 +192,7 @@ def why_volume_state_is_unknown(snapshot: Snapshot, volumes: Sequence[Volume]) -
     return None
 
 
-def describe_undecided_contents(snapshot: Snapshot, volume: Volume) -> str:
+def describe_competing_contents(snapshot: Snapshot, volume: Volume) -> str:
     """Lists where files of a volume exist, if the volume has no primary node because none are certainly the newest.
 
     The text follows the volume's name in a sentence. Empty if the volume has no files anywhere."""
@@ -205,7 +205,7 @@ def describe_undecided_contents(snapshot: Snapshot, volume: Volume) -> str:
 def why_cannot_start_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
     """Why the task cannot start on the primary node of its volumes, whatever the state of that node. None if it can."""
     if gone := next((volume for volume in volumes if is_missing_on_primary(snapshot, volume)), None):
-        reason = f"its volume {gone.spec.name} {describe_loss(snapshot, gone)}"
+        reason = f"its volume {gone.spec.name} {describe_lost_primary(snapshot, gone)}"
         return status_for_unavailable_data(Remedy.KIND_FILES_MISSING, _location_on_primary(gone), reason)
     primaries = {volume.home.node_id: volume.spec.name for volume in volumes}
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in primaries.items()]
@@ -232,7 +232,7 @@ def _status_for_volumes_on_different_nodes(
 
     A lost or conflicting volume is named first, because such a volume cannot move."""
     if lost := next((volume for volume in volumes if is_primary_lost(snapshot, volume)), None):
-        reason = f"its volume {lost.spec.name} {describe_loss(snapshot, lost)}"
+        reason = f"its volume {lost.spec.name} {describe_lost_primary(snapshot, lost)}"
         return status_for_unavailable_data(Remedy.KIND_NODE_UNUSABLE, _location_on_primary(lost), reason)
     for volume in volumes:
         if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):

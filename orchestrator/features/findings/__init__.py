@@ -56,7 +56,7 @@ from orchestrator.features.findings.workloads.alerts import alert_findings
 from orchestrator.features.findings.workloads.causes import add_causes_from_dependencies
 from orchestrator.features.findings.workloads.images import image_findings
 from orchestrator.features.findings.workloads.listeners import not_listening_findings
-from orchestrator.features.findings.workloads.memory import memory_findings
+from orchestrator.features.findings.workloads.memory import out_of_memory_findings
 from orchestrator.features.findings.workloads.quorums import quorum_on_one_host_findings
 from orchestrator.features.findings.workloads.scrapes import scrape_findings
 from orchestrator.features.findings.workloads.services import service_findings
@@ -105,7 +105,7 @@ def _checks_by_subject(
         "quorums without a majority": lambda: lost_majority_findings(snapshot),
         "services": lambda: service_findings(snapshot, now, observed.own_faults),
         "quorums": lambda: quorum_on_one_host_findings(snapshot, now),
-        "out-of-memory kills": lambda: memory_findings(snapshot, now),
+        "out-of-memory kills": lambda: out_of_memory_findings(snapshot, now),
         "releases": lambda: release_findings(snapshot, now),
         "sources": lambda: source_findings(snapshot),
         "clones": lambda: clone_findings(snapshot, now),

@@ -24,7 +24,7 @@ from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.threads import run_scan
 from orchestrator.features.findings import Observed, all_findings
-from orchestrator.features.findings.cluster.managers import lost_managers
+from orchestrator.features.findings.cluster.managers import unreachable_voter_ids
 from orchestrator.features.findings.cluster.nodes import count_recent_node_failures, times_of_recent_node_failures
 from orchestrator.features.findings.cluster.silence import address_to_probe, is_down_without_known_cause
 from orchestrator.features.findings.dates import FindingDates
@@ -193,7 +193,7 @@ class Observer:
         snapshot, leadership = self._store.snapshot(), self._consensus.leadership()
         if leadership.leader_id and not leadership.is_leader:
             return {}
-        lost = lost_managers(self._consensus.status())
+        lost = unreachable_voter_ids(self._consensus.status())
         nodes = filter(None, map(snapshot.nodes.get, {*snapshot.nodes.ids_in(NODE_STATE_DOWN), *lost}))
         silent = (
             node

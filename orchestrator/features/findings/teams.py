@@ -33,7 +33,7 @@ _NODE_ADVICE = {
 HARMFUL_NODE_KINDS = _NODE_ADVICE.keys()
 
 
-def member_of(team: str) -> Peer:
+def caller_in_team(team: str) -> Peer:
     """A caller who is an ordinary member of this team, for asking what the team may see."""
     return Peer(team, Role.USER, "", teams=frozenset({team}))
 
@@ -41,7 +41,8 @@ def member_of(team: str) -> Peer:
 def assign_findings_to_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
     """Sets `team` in each finding to the team that sees its object, if any. Returns the same findings."""
     visibilities = {
-        name: VisibilityFilter(snapshot, member_of(name)) for name in sorted(team.spec.name for team in snapshot.teams)
+        name: VisibilityFilter(snapshot, caller_in_team(name))
+        for name in sorted(team.spec.name for team in snapshot.teams)
     }
     for each in findings:
         each.team = next(

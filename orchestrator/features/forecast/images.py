@@ -12,7 +12,7 @@ from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.core.images.catalog import images_only_on
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.failover_images import failover_volumes, images_of
+from orchestrator.core.volumes.failover_images import images_of, volumes_whose_failover_moves
 from orchestrator.features.forecast.simulation import Simulation
 
 
@@ -46,7 +46,9 @@ def failed_pull_effects(simulation: Simulation, services: Sequence[Service]) -> 
 def _nodes_taking_over_volumes(simulation: Simulation, service: Service) -> list[Node]:
     """The nodes to which the service's volumes fail over or move in the simulation."""
     leaving = (
-        each for each in failover_volumes(simulation.before, service) if each.home.node_id in simulation.node_ids
+        each
+        for each in volumes_whose_failover_moves(simulation.before, service)
+        if each.home.node_id in simulation.node_ids
     )
     moved = filter(None, (simulation.after.volumes.get(each.id) for each in leaving))
     node_ids = {each.home.node_id for each in moved}.difference(simulation.node_ids)

@@ -15,9 +15,9 @@ from swarm.v1.overview_pb2 import Maintenance, Shortage, SlowTask
 
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.disruption import BlockingSlot, slots_blocking_stop
-from orchestrator.core.controllers.drains import drained_tasks, is_being_replaced
+from orchestrator.core.controllers.drains import is_being_replaced, tasks_left_on_drained_node
 from orchestrator.core.controllers.progress import TaskCounter
-from orchestrator.core.controllers.rebalancing import plan_moves_away
+from orchestrator.core.controllers.rebalancing import plan_moves_off_current_nodes
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import missing_holder_count
 from orchestrator.core.queries.lookup import name_of_task
@@ -31,7 +31,7 @@ from orchestrator.core.volumes.node_data import data_of_node
 from orchestrator.core.volumes.primary_nodes import copies_of, is_primary_lost, volume_report_of
 from orchestrator.core.volumes.refusals import why_node_cannot_be_replaced
 from orchestrator.core.volumes.waits import remedy_of
-from orchestrator.features.findings.cluster.managers import lost_managers, voters
+from orchestrator.features.findings.cluster.managers import unreachable_voter_ids, voters
 from orchestrator.features.forecast.report import loss_scenario
 
 LONG_GRACE_PERIOD = 60.0  # seconds; with a longer one, a task should not keep its host's other services down
@@ -48,7 +48,7 @@ def maintenance_status_of(snapshot: Snapshot, node: types.Node, consensus: Conse
         holds=[*_reasons_not_to_stop(snapshot, node, consensus, now), *last_ones],
         remains=[*_describe_tasks_and_data_left(snapshot, node, now), *last_ones],
         is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
-        voters=sorted(set(voters(consensus)) - lost_managers(consensus)),
+        voters=sorted(set(voters(consensus)) - unreachable_voter_ids(consensus)),
         refusal=why_node_cannot_be_replaced(snapshot, node),
         slow_tasks=_tasks_with_long_grace_period(snapshot, node, now),
     )
@@ -58,7 +58,9 @@ def _tasks_with_long_grace_period(snapshot: Snapshot, node: types.Node, now: flo
     tasks = () if node.status.state == types.NODE_STATE_DOWN else snapshot.tasks.on_node(node.id)
     running = (task for task in tasks if task.status.state == types.TASK_STATE_RUNNING)
     slow = sorted((task for task in running if grace_period_of(snapshot, task) > LONG_GRACE_PERIOD), key=name_of_task)
-    targets = {move.task.id: move.node_id for move in plan_moves_away(snapshot, list(filter(is_live, slow)), now)}
+    targets = {
+        move.task.id: move.node_id for move in plan_moves_off_current_nodes(snapshot, list(filter(is_live, slow)), now)
+    }
     for task in slow:
         is_stopping = is_still_stopping(snapshot, task)
         yield SlowTask(
@@ -127,13 +129,13 @@ def _missing_image_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shor
 
 def _reasons_not_to_stop(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Iterator[str]:
     if not loss_scenario([node], consensus, now).keeps_quorum:
-        for node_id in sorted(lost_managers(consensus)):
+        for node_id in sorted(unreachable_voter_ids(consensus)):
             yield f"the quorum needs {node_name(node)} while {snapshot.nodes.name_of(node_id)} is unreachable"
     for other in snapshot.nodes:
         if other.description.shutting_down and other.status.state == types.NODE_STATE_READY:
             yield f"{node_name(other)} is shutting down"
     in_reboot = node.spec.availability != types.AVAILABILITY_DRAIN
-    staying = {each.task.id for each in drained_tasks(snapshot, node, now) if each.lacks_successor}
+    staying = {each.task.id for each in tasks_left_on_drained_node(snapshot, node, now) if each.lacks_successor}
     for task in snapshot.tasks.on_node(node.id):
         is_together = (in_reboot or task.id in staying) and not has_low_priority(snapshot, task.service_name)
         if holding := slots_blocking_stop(snapshot, task, now, in_reboot=is_together):
@@ -151,7 +153,7 @@ def _why_task_must_not_stop(task: types.Task, holding: Sequence[BlockingSlot]) -
 
 
 def _describe_tasks_and_data_left(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[str]:
-    staying = {each.task.id: each.why_stays for each in drained_tasks(snapshot, node, now)}
+    staying = {each.task.id: each.why_stays for each in tasks_left_on_drained_node(snapshot, node, now)}
     for each in data_of_node(snapshot, node):
         if each.must_leave:
             yield f"{each.type} {each.name} is still on {node_name(node)}"

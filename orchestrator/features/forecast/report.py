@@ -15,7 +15,7 @@ from swarm.v1.overview_pb2 import Effect, Forecast
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.cluster.managers import lost_managers, voters
+from orchestrator.features.findings.cluster.managers import unreachable_voter_ids, voters
 from orchestrator.features.forecast.domains import domain_effects
 from orchestrator.features.forecast.images import failed_pull_effects, image_effects
 from orchestrator.features.forecast.services import service_effects
@@ -43,7 +43,7 @@ class Scenario(NamedTuple):
 
 def loss_scenario(nodes: Sequence[types.Node], consensus: ConsensusStatus, now: float) -> Scenario:
     """The scenario in which all these nodes fail at once. `now` is the wall-clock time."""
-    left = set(voters(consensus)) - lost_managers(consensus) - {node.id for node in nodes}
+    left = set(voters(consensus)) - unreachable_voter_ids(consensus) - {node.id for node in nodes}
     return Scenario(nodes, [change_to_mark_down(node, now) for node in nodes], 2 * len(left) > len(voters(consensus)))
 
 
@@ -82,7 +82,7 @@ def forecast(
     return Forecast(nodes=nodes, keeps_quorum=scenario.keeps_quorum, effects=effects, refusal=scenario.refusal)
 
 
-def summary(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
+def summarize_forecasts(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
     """One sentence with the worst effect, and the images that a failover would lack. Empty if there is nothing to say.
 
     Set `is_note` if the user has not asked for a forecast. The sentence then names only a risk that the user can remove."""

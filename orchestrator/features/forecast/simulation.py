@@ -45,7 +45,7 @@ def missing_image(snapshot: Snapshot, spec: types.TaskSpec) -> str:
 
     A node that runs an image can send it too."""
     for used in image_users(spec):
-        if not used.image_in_swarm or catalog.nodes_that_can_send(snapshot, used.image_digest):
+        if not used.image_in_swarm or catalog.nodes_that_can_send_image(snapshot, used.image_digest):
             continue
         running = (
             task

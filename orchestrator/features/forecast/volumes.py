@@ -25,11 +25,11 @@ from orchestrator.core.volumes.members import cluster_members_of
 from orchestrator.core.volumes.node_data import NodeData, data_of_node
 from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
+    best_reachable_copy,
     copies_of,
-    has_slot_volumes,
+    has_templated_mounts,
     is_primary_lost,
     max_recent_copy_age,
-    newest_copy,
     services_using_volume,
     volume_report_of,
 )
@@ -91,7 +91,7 @@ def _volume_effect(simulation: Simulation, name: str, node_id: str) -> Effect:
         effect.reason += _checksum_warning(simulation, volume.home.comparison)
         is_recent = simulation.began - seconds_of(effect.data_since) <= max_recent_copy_age(before)
         effect.is_routine = is_recent and not ahead and not volume.home.comparison.differing
-    elif (copy := newest_copy(after, volume)) is not None:
+    elif (copy := best_reachable_copy(after, volume)) is not None:
         effect.reason = f"its copy on {node_name(copy.node)} would not take over by itself"
         _record_writes_missing_from_copy(simulation, effect, before, copy.held.contents_at)
         if _may_copy_be_newer_than_backup(simulation, before, copy):
@@ -162,7 +162,7 @@ def _advice_to_fail_over_together(simulation: Simulation, volume: types.Volume, 
     before, name = simulation.before, ahead.spec.name
     user = min(services_using_volume(before, ahead), key=lambda each: each.spec.name)
     is_apart = nodes_last_using_volume(before, user, name) != {volume.home.node_id}
-    if cluster_members_of(before, user.spec) or (is_apart and has_slot_volumes(user.spec.task)):
+    if cluster_members_of(before, user.spec) or (is_apart and has_templated_mounts(user.spec.task)):
         return f"keep data that must match {name} in that service, or in an object store"
     if is_apart:
         node = node_reference(before, before.nodes[volume.home.node_id])

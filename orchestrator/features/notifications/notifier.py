@@ -33,7 +33,7 @@ from orchestrator.core.store.rounds import Rounds
 from orchestrator.core.store.threads import run_scan
 from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.findings.observer import Observer
-from orchestrator.features.findings.teams import member_of, visible_findings
+from orchestrator.features.findings.teams import caller_in_team, visible_findings
 from orchestrator.features.notifications import messages, webhook
 from orchestrator.features.notifications.settling import Debouncer, ProblemChanges, problems_to_report
 
@@ -146,7 +146,9 @@ class Notifier:
     async def _notify_of_changes(self, receiver: _Receiver, findings: Sequence[Finding]) -> None:
         snapshot = self.store.snapshot()
         if receiver.team:
-            seen = partial(visible_findings, findings=findings, caller=member_of(receiver.team), now=self.clock.wall())
+            seen = partial(
+                visible_findings, findings=findings, caller=caller_in_team(receiver.team), now=self.clock.wall()
+            )
             findings = await run_scan(snapshot, seen)
         changes = receiver.debouncer.changes(problems_to_report(findings), receiver.known, self.clock.monotonic())
         if changes.appeared or changes.over:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from swarm.v1.types_pb2 import Listener, RouteCheck
 
-from agent.tasks.route_checks import ask, local_address
+from agent.tasks.route_checks import address_inside_task, send_route_check
 from tests.support.https.haproxy_task import haproxy_task
 
 LONG = "/" + "a" * 300
@@ -36,13 +36,13 @@ def port(tmp_path: Path) -> Iterator[int]:
 async def test_a_task_is_asked_as_a_proxy_would(port: int, h2c: bool) -> None:
     for path, strips, status in (("", False, 200), ("/api", False, 503), ("/api", True, 404), (LONG, False, 500)):
         check = RouteCheck(host="shop.test", path=path, strip_path=strips, h2c=h2c)
-        assert await ask("127.0.0.1", port, check, 30) == status
+        assert await send_route_check("127.0.0.1", port, check, 30) == status
 
 
 @pytest.mark.parametrize("h2c", [False, True])
 async def test_a_task_that_is_silent_has_no_status(h2c: bool) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        assert await ask(*listener.getsockname(), RouteCheck(host="shop.test", h2c=h2c), 0.05) == 0
+        assert await send_route_check(*listener.getsockname(), RouteCheck(host="shop.test", h2c=h2c), 0.05) == 0
 
 
 @pytest.mark.parametrize("answer", [b"HTTP/1.1 400 Bad Request\r\n\r\n", bytes.fromhex("000001010400000001ff")])
@@ -53,9 +53,9 @@ async def test_an_answer_that_is_not_http2_has_no_status(answer: bytes) -> None:
         writer.close()
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
-        assert await ask(*server.sockets[0].getsockname(), RouteCheck(host="shop.test", h2c=True), 30) == 0
+        assert await send_route_check(*server.sockets[0].getsockname(), RouteCheck(host="shop.test", h2c=True), 30) == 0
 
 
 @pytest.mark.parametrize(("bound", "asked"), [("::", "127.0.0.1"), ("10.0.1.5", "10.0.1.5"), ("127.0.0.1", "")])
 def test_a_rehearsal_asks_a_task_only_where_others_reach_it(bound: str, asked: str) -> None:
-    assert local_address([Listener(address=bound, port=80), Listener(address="0.0.0.0", port=81)], 80) == asked
+    assert address_inside_task([Listener(address=bound, port=80), Listener(address="0.0.0.0", port=81)], 80) == asked

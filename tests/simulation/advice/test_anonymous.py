@@ -3,7 +3,7 @@
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.features.findings.storage.waits import explain_wait
+from orchestrator.features.findings.storage.waits import status_message_with_advice
 from tests.support.simulations.advice.cases import Advice, advised, change, follows, found, opened
 from tests.support.simulations.advice.waiting_slots import PATH, WAITS, write
 from tests.support.simulations.volumes.anonymous_world import AnonymousWorld, start_first
@@ -28,7 +28,9 @@ def test_a_slot_that_waits_for_a_full_node_can_be_released() -> None:
     change(world, world.snapshot.nodes[home], description={"resources": {"nano_cpus": 1}})
     world.container_ends(world.agents[home], world.task().id)
     with opened(world) as terminal:
-        assert f"volume promote --empty {name}" in explain_wait(world.snapshot, world.tasks(world.cache)[-1])
+        assert f"volume promote --empty {name}" in status_message_with_advice(
+            world.snapshot, world.tasks(world.cache)[-1]
+        )
         terminal.enter(f"swarmctl volume promote --empty {name}")
         world.run(60)
     assert world.task().node_id != home and not world.read() and world.disks[home] == {name: {"a"}}

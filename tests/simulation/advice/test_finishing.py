@@ -8,7 +8,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.maintenance import drain, reboot
-from orchestrator.core.controllers.drains import drained_tasks
+from orchestrator.core.controllers.drains import tasks_left_on_drained_node
 from orchestrator.servers.maintenance import boots, reboots, waiting
 from orchestrator.servers.maintenance.finishing import Finishing, cut_short, plan_notes
 from tests.support.simulations.advice import command_line
@@ -87,7 +87,7 @@ def test_a_drain_fails_if_a_task_outlasts_its_grace_period(
 def test_a_global_task_is_awaited_before_the_managers_have_marked_it() -> None:
     world = Workers(is_global)
     world.set_availability("n1", types.AVAILABILITY_DRAIN)
-    (awaited,) = drained_tasks(world.snapshot, world.snapshot.nodes["n1"], world.now)
+    (awaited,) = tasks_left_on_drained_node(world.snapshot, world.snapshot.nodes["n1"], world.now)
     assert not awaited.why_stays and not awaited.lacks_successor
 
 

@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase
 from agent.session.mirror import Mirror
-from agent.tasks.machine import is_final, is_stop
+from agent.tasks.machine import is_final, is_stop_desired
 from agent.tasks.supervisor import TaskSupervisor
 from tests.support.agents.fakes import FakeHost, assignments, make_revision, make_task
 from tests.support.waiting import until
@@ -80,7 +80,7 @@ class Day:
                 self.assign(make_task(f"t{self.count}", desired))
             case 2 | 3 if self.mirror.tasks:
                 task = self.mirror.tasks[rng.choice(sorted(self.mirror.tasks))]
-                if not is_stop(task.desired_state):
+                if not is_stop_desired(task.desired_state):
                     changed = types.Task()
                     changed.CopyFrom(task)
                     changed.desired_state = rng.choice(
@@ -117,7 +117,7 @@ class Day:
             if worker is None:
                 return False
             resting = worker.machine.finished or (
-                not is_stop(task.desired_state) and worker.machine.state == task.desired_state
+                not is_stop_desired(task.desired_state) and worker.machine.state == task.desired_state
             )
             if not resting:
                 return False

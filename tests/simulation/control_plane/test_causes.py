@@ -18,7 +18,7 @@ from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings import Observed
 from orchestrator.features.findings.finding import FailingService, RequestCounts
-from orchestrator.features.findings.teams import member_of
+from orchestrator.features.findings.teams import caller_in_team
 from orchestrator.wording.findings import group_by_cause
 from tests.support.simulations.control_plane.copying import CopyingWorld
 from tests.support.simulations.control_plane.leasing import LeasingWorld
@@ -146,11 +146,11 @@ def test_a_stack_gets_its_problems_and_their_causes_outside_it() -> None:
 def test_a_member_who_cannot_see_the_cause_sees_the_effect_with_its_advice() -> None:
     shop = Shop(failover=30).lose_primary()
     shop.commit("api", [Create(Team(id="t", spec=TeamSpec(name="db")))])
-    status = shop.status(caller=member_of("db"))
+    status = shop.status(caller=caller_in_team("db"))
     assert problems(status) == {"db waits-for-data": []} and not status.findings[0].causes
     assert "takes over by itself at" in text_of(status)
     with pytest.raises(NotFound):
-        shop.status(caller=member_of("db"), reference="shop")
+        shop.status(caller=caller_in_team("db"), reference="shop")
 
 
 def test_a_dead_proxy_explains_the_unreachable_routes() -> None:

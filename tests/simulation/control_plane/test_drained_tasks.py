@@ -3,7 +3,7 @@
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.drains import drained_tasks
+from orchestrator.core.controllers.drains import tasks_left_on_drained_node
 from tests.support.simulations.control_plane.actions import announce
 from tests.support.simulations.control_plane.forecasts import predicted
 from tests.support.simulations.control_plane.health import findings_of
@@ -23,7 +23,8 @@ def drain(world: World) -> dict[str, str]:
     world.set_availability("n1", types.AVAILABILITY_DRAIN)
     world.run(120)
     return {
-        each.task.id: each.why_stays for each in drained_tasks(world.snapshot, world.snapshot.nodes["n1"], world.now)
+        each.task.id: each.why_stays
+        for each in tasks_left_on_drained_node(world.snapshot, world.snapshot.nodes["n1"], world.now)
     }
 
 

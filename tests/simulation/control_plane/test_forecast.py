@@ -16,7 +16,7 @@ from orchestrator.cli.formatting.forecasts import forecast_lines
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Decision, Update, copy_of
 from orchestrator.core.volumes.primary_nodes import volume_report_of
-from orchestrator.features.forecast.report import summary
+from orchestrator.features.forecast.report import summarize_forecasts
 from tests.support.simulations.control_plane.copying import CopyingWorld
 from tests.support.simulations.control_plane.forecasts import managers, predicted
 from tests.support.simulations.control_plane.leasing import LeasingWorld
@@ -170,7 +170,7 @@ def test_an_image_that_the_node_with_the_copy_could_not_fetch_is_named() -> None
     world.commit("dispatcher", [Update(node)])
     effects = predicted(world, without=[primary])
     assert effects[name].reason == f"{copy.node_id} needs it for db, but could not fetch it: access was refused"
-    note = summary([Forecast(nodes=[primary], effects=effects.values())], is_note=True)
+    note = summarize_forecasts([Forecast(nodes=[primary], effects=effects.values())], is_note=True)
     assert note == f"a node with a copy could not fetch the image {name}"
     assert name not in predicted(world, without=[copy.node_id])
 
@@ -260,7 +260,10 @@ def test_a_server_that_returns_leaves_no_outcome_in_its_stack_unknown() -> None:
         ("returns", "it would keep running, but may need the service store"),
     ]
     assert effects["api"].seconds == effects["store"].seconds
-    assert summary([Forecast(nodes=["n1"], effects=effects.values())]) == "without n1, store would be down briefly"
+    assert (
+        summarize_forecasts([Forecast(nodes=["n1"], effects=effects.values())])
+        == "without n1, store would be down briefly"
+    )
 
 
 def test_a_backup_that_is_ahead_of_the_reported_copy_leaves_the_failover_open() -> None:

@@ -20,7 +20,7 @@ from orchestrator.core.controllers.volumes import primaries
 from orchestrator.core.store import Update, copy_of
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes import failover
-from orchestrator.features.findings.storage.waits import explain_wait
+from orchestrator.features.findings.storage.waits import status_message_with_advice
 from tests.support.simulations.control_plane.copying import CopyingWorld
 
 
@@ -34,7 +34,7 @@ def waits(world: CopyingWorld) -> str:
     down = world.snapshot.nodes.ids_in(NODE_STATE_DOWN)
     (task,) = [task for task in world.tasks(world.db) if is_live(task) and task.node_id not in down]
     assert not task.node_id
-    return explain_wait(world.snapshot, task)
+    return status_message_with_advice(world.snapshot, task)
 
 
 def decide(world: CopyingWorld, **primary: str) -> None:

@@ -27,7 +27,7 @@ from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.node_data import data_existing_only_on
 from orchestrator.features.findings.stacks.unfinished import unfinished_restore_or_deploy_findings
-from orchestrator.features.findings.storage.waits import explain_wait
+from orchestrator.features.findings.storage.waits import status_message_with_advice
 from orchestrator.features.findings.workloads.services import service_findings
 from tests.support.simulations.control_plane.world import World, service_spec
 
@@ -147,7 +147,7 @@ def a_database(**labels: str) -> tuple[World, str, str]:
 def waits(world: World, service_id: str) -> str:
     """Why the service's only unplaced task waits."""
     (task,) = [task for task in world.tasks(service_id) if is_live(task) and not task.node_id]
-    return explain_wait(world.snapshot, task)
+    return status_message_with_advice(world.snapshot, task)
 
 
 def test_a_task_waits_for_its_volume_while_no_node_can_take_it_from_a_drained_one() -> None:
@@ -286,7 +286,7 @@ def test_the_way_out_for_one_slot_leaves_the_others_with_their_data() -> None:
     world.cut(before[1])
     world.run(60)
     (waiting,) = [task for task in world.tasks(db) if is_live(task) and not task.node_id]
-    start_empty(world, explain_wait(world.snapshot, waiting).split()[-1])
+    start_empty(world, status_message_with_advice(world.snapshot, waiting).split()[-1])
     world.run(120)
     after = primaries(world, db)
     assert after[1] != before[1] and (after[2], after[3]) == (before[2], before[3])

@@ -10,7 +10,7 @@ from swarm.rules import reports
 from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, AVAILABILITY_PAUSE
 
 from orchestrator.core.controllers.volumes.evictions import MAX_IDLE_MOVES
-from orchestrator.features.findings.storage.waits import explain_wait
+from orchestrator.features.findings.storage.waits import status_message_with_advice
 from tests.support.simulations.volumes.many import ManyVolumes
 
 
@@ -144,7 +144,7 @@ def test_a_volume_follows_a_constraint_there_and_back() -> None:
     said = set()
     for _ in range(900):
         world.run(0.1)
-        said |= {explain_wait(world.snapshot, task) for task in world.snapshot.tasks.unplaced()}
+        said |= {status_message_with_advice(world.snapshot, task) for task in world.snapshot.tasks.unplaced()}
     assert world.places(db) == {1: "n2"} and not any("--empty" in each for each in said)
     world.constrain(db, "node.id==n1")
     world.run(90)

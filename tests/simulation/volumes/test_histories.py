@@ -180,7 +180,7 @@ DEFECTS = {
         lambda *_: None,
     ),
     "no versions": (volume_versions, "compare", lambda *_: volume_versions.Relation.OLDER),
-    "no conflicts": (known_contents, "may_conflict", lambda *_: False),
+    "no conflicts": (known_contents, "may_have_conflicting_contents", lambda *_: False),
     "no wait": (StoppingWriters, "why_task_must_wait", lambda *_: ""),
 }
 

@@ -21,7 +21,7 @@ from orchestrator.core.dispatcher.leader.nodes import Down, PendingNodeChanges
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.volumes.refusals import why_node_cannot_be_replaced, why_node_cannot_leave
-from orchestrator.features.findings.teams import member_of
+from orchestrator.features.findings.teams import caller_in_team
 from tests.support.simulations.advice.cases import change
 from tests.support.simulations.control_plane.actions import drain
 from tests.support.simulations.control_plane.forecasts import managers, predicted
@@ -198,7 +198,7 @@ def test_the_forecast_stays_short_with_a_hundred_volumes() -> None:
 def test_members_and_stacks_do_not_get_the_idle_volumes_of_others() -> None:
     world = holding({"name": "red_data"}, {"name": "secret"})
     world.commit("api", [Create(Team(id="t", spec={"name": "red"}))])
-    (found,) = ask(world, member_of("red"), remove="n3").forecasts
+    (found,) = ask(world, caller_in_team("red"), remove="n3").forecasts
     assert [each.name for each in found.effects] == ["red_data"] and "secret" not in str(found)
     assert not ask(world, brief=True, stack="shop").summary
 

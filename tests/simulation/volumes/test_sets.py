@@ -13,7 +13,7 @@ from orchestrator.api.forecasts import scenarios
 from orchestrator.api.volumes import moves, promotion
 from orchestrator.core.store import Update
 from orchestrator.features.findings.storage.volumes import MENTIONED_FOR
-from orchestrator.features.forecast.report import forecast, summary
+from orchestrator.features.forecast.report import forecast, summarize_forecasts
 from tests.support.simulations.control_plane.forecasts import managers, predicted
 from tests.support.simulations.volumes.shop import PROTECTED, USERS, Shop
 
@@ -114,7 +114,7 @@ def test_status_names_the_volume_that_is_ahead_with_both_times_for_a_day() -> No
     each = scenarios(world.snapshot, ForecastRequest(without=["n3"]), managers(), world.now)
     found = [forecast(world.snapshot, one, list(world.snapshot.services), world.now) for one in each]
     expected = "without n3, app would lose about 60 s of writes, and files would no longer match rows"
-    assert summary(found) == summary(found, is_note=True) == expected
+    assert summarize_forecasts(found) == summarize_forecasts(found, is_note=True) == expected
     world.run(7)
     world.crash("n3")
     world.run(60)

@@ -134,7 +134,7 @@ class Swarm:
                     if holder.node_id != node_id:
                         continue
                     sources = (
-                        self.disks[node.id] for node in catalog.nodes_that_can_send(self.snapshot, each.image_id)
+                        self.disks[node.id] for node in catalog.nodes_that_can_send_image(self.snapshot, each.image_id)
                     )
                     if not holder.confirmed and node_id not in self.stuck and any(each.image_id in d for d in sources):
                         self.disks[node_id].add(each.image_id)

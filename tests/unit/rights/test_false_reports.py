@@ -15,7 +15,7 @@ from swarm.v1.teams_pb2 import Team
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.features.findings import all_findings
-from orchestrator.features.findings.teams import member_of, visible_findings
+from orchestrator.features.findings.teams import caller_in_team, visible_findings
 from tests.support.snapshots.findings import NOW, managers, node, service, swarm, task, three
 
 FORGED = "swarmctl node promote forged"
@@ -96,7 +96,7 @@ def test_no_advice_has_an_unusual_or_borrowed_name(name: str) -> None:
     team = Team(id="shop", spec={"name": "shop"})
     snapshot = state_with(lost, own, running, team, spec=routed("node.id==w1"))
     found = findings(snapshot)
-    for_member = visible_findings(snapshot, found, member_of("shop"), NOW)
+    for_member = visible_findings(snapshot, found, caller_in_team("shop"), NOW)
     assert {"no-proxy", "address-unheld", "down"} <= {each.kind for each in found}
     assert "ask an administrator to bring w1 back" in [each.advice for each in for_member]
     words = " ".join(unquoted(each.advice) for each in (*found, *for_member)).replace("node rm --force w1", "")

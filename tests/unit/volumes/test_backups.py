@@ -9,7 +9,7 @@ from swarm.specs.storage.backups import MAX_KEPT, check_plan, credentials, kept,
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Stack
 
-from orchestrator.core.objects.backups import check_secret, check_secret_update
+from orchestrator.core.objects.backups import check_backup_secret, check_secret_update
 from orchestrator.core.objects.plain import PLAIN
 from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.volumes.backups.schedule import RETRY, backup_due_at, repository_for_next_backup
@@ -97,7 +97,7 @@ def test_backups_cannot_begin_to_use_a_secret_that_is_not_text() -> None:
     data.spec.backups.target, data.spec.backups.secret = "/backups", "vault"
     snapshot = world().with_changes([Create(types.Secret(id="s", spec=LATIN_1, number=1))])
     with pytest.raises(InvalidArgument, match='secret "vault": line 2 is not valid UTF-8; save it as UTF-8'):
-        check_secret(snapshot, data.spec.backups)
+        check_backup_secret(snapshot, data.spec.backups)
     clean = types.FileSpec(name="vault", data=b"RESTIC_PASSWORD=a")
     check_secret_update(snapshot, clean, LATIN_1)  # other secrets may have any bytes
     with pytest.raises(InvalidArgument, match="line 2 is not valid UTF-8"):
@@ -108,7 +108,7 @@ def test_backups_keep_a_secret_that_is_not_text() -> None:
     data = backed_up()
     data.spec.backups.secret = "vault"
     snapshot = world().with_changes([Create(types.Secret(id="s", spec=LATIN_1, number=1)), Create(data)])
-    check_secret(snapshot, data.spec.backups)
+    check_backup_secret(snapshot, data.spec.backups)
     check_secret_update(snapshot, LATIN_1, types.FileSpec(name="vault", data=LATIN_1.data + b"AWS_ACCESS_KEY_ID=new"))
     advised = credentials(data.spec.backups, "RESTIC_PASSWORD=gr\ufffdn".encode())
     assert advised.password in credentials(data.spec.backups, LATIN_1.data).passwords

@@ -6,7 +6,7 @@ from swarm.specs.storage.backups import read_back_of
 from swarm.v1.types_pb2 import BackupStatus, ReadBack
 
 from orchestrator.core.volumes.backups.read_back import PARTS, progress_after_result, store_verification_progress
-from orchestrator.core.volumes.backups.schedule import protected_backups
+from orchestrator.core.volumes.backups.schedule import backups_exempt_from_retention
 from orchestrator.core.volumes.backups.spared import count_verified_part, record_backup
 
 DAY = 24 * 3600
@@ -37,7 +37,7 @@ class Repository:
         return self
 
     def spared(self) -> list[float]:
-        return [each.at.seconds / DAY for each in protected_backups(self.status, "/b")]
+        return [each.at.seconds / DAY for each in backups_exempt_from_retention(self.status, "/b")]
 
 
 def test_the_first_backup_stays_until_a_pass_is_complete() -> None:

@@ -32,7 +32,7 @@ from orchestrator.core.controllers.disruption import DisruptionBudget
 from orchestrator.core.controllers.modes.mode import Mode, SlotArrangement
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop_task
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.queries.renamed_hosts import may_keep_task
+from orchestrator.core.queries.renamed_hosts import meets_constraint_for_task
 from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.store import Change, Snapshot
@@ -109,7 +109,7 @@ def nodes_keeping_old_tasks(snapshot: Snapshot, service: Service) -> set[str]:
     They keep the tasks only until a task of the new spec has found a node."""
     revision = snapshot.revisions.get(service.revision_id)
     is_updating = service.update_status.state in (UPDATE_STATE_UNSPECIFIED, *IN_PROGRESS)
-    if revision is None or not is_updating or not keeps_old_tasks(service):
+    if revision is None or not is_updating or not may_keep_old_global_tasks(service):
         return set()
     state = ServiceState(snapshot, service, revision, now=0.0)
     kept = set()
@@ -137,7 +137,7 @@ def _renamed_nodes_keeping_tasks(snapshot: Snapshot, service: Service) -> set[st
     return kept
 
 
-def keeps_old_tasks(service: Service) -> bool:
+def may_keep_old_global_tasks(service: Service) -> bool:
     """Whether this is a global service that keeps its old tasks while an update fits no node.
 
     False if the service is stopped. Also False while `stack deploy` stops its tasks on purpose, with a constraint that
@@ -203,7 +203,7 @@ def _allowed_nodes(
         node.id: node
         for node in nodes
         if not _is_drained_or_has_left(node)
-        and all(may_keep_task(node, task, each) if task else each.allows(node) for each in constraints)
+        and all(meets_constraint_for_task(node, task, each) if task else each.allows(node) for each in constraints)
         and runs_on(placement.platforms, node.description)
     }
 

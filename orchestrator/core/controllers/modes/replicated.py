@@ -23,7 +23,7 @@ from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.scheduler.spread import TaskSpread
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_healthy
-from orchestrator.core.volumes.anonymous import may_leave_anonymous_data
+from orchestrator.core.volumes.anonymous import may_pass_on_anonymous_data
 from orchestrator.core.volumes.directories import directories_pinning_service
 from orchestrator.core.volumes.slots import local_volume_names
 
@@ -94,7 +94,7 @@ def _waits_to_reuse_slot_numbers(view: ServiceView) -> bool:
 
 def _may_stopping_task_leave_data(view: ServiceView, slot: Slot) -> bool:
     return any(
-        task.status.changed_directories or may_leave_anonymous_data(view.snapshot, task) for task in slot.leaving
+        task.status.changed_directories or may_pass_on_anonymous_data(view.snapshot, task) for task in slot.leaving
     )
 
 

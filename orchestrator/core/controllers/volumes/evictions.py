@@ -31,13 +31,13 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.volumes.ranking import best_target_node
 from orchestrator.core.queries.node_filters import all_node_requirements
 from orchestrator.core.queries.pods import pod_revision_of
-from orchestrator.core.scheduler.empty_volumes import has_room
+from orchestrator.core.scheduler.empty_volumes import has_room_for_task
 from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.store.states import holds_node_resources, is_live, is_wanted
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import has_unknown_backups
-from orchestrator.core.volumes.copies import demand_on_copy_node
+from orchestrator.core.volumes.copies import requirements_for_copy_node
 from orchestrator.core.volumes.departures import (
     MEANT_TO_STAY,
     groups_with_stay_causes,
@@ -151,8 +151,8 @@ class VolumeEvictions:
         node = snapshot.nodes.get(min(places, default="")) if len(places) == 1 else None
         if node is None or node.status.state != NODE_STATE_READY:
             return
-        demand = demand_on_copy_node(snapshot, snapshot.services[task.service_id])
-        if has_room(snapshot, node, demand, task):
+        demand = requirements_for_copy_node(snapshot, snapshot.services[task.service_id])
+        if has_room_for_task(snapshot, node, demand, task):
             return
         for group in move_groups_of(snapshot, self._users, node, places[node.id]):
             volumes = [snapshot.volumes.on_node(name, node.id) or Volume() for name in group.names]
@@ -212,7 +212,7 @@ class VolumeEvictions:
         nodes = _nodes_if_all_ready(self.snapshot, {*places, *bound})
         if service is None or not nodes:
             return
-        constraints = demand_on_copy_node(self.snapshot, service).constraints
+        constraints = requirements_for_copy_node(self.snapshot, service).constraints
         allowed = {node.id for node in nodes if all(each.allows(node) for each in constraints)}
         if len(nodes) == len(allowed) == 1:
             return

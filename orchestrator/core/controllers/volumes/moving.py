@@ -29,7 +29,7 @@ from orchestrator.core.controllers.volumes.stopping import max_seconds_to_stop, 
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.store import Change, Snapshot
-from orchestrator.core.volumes.copies import can_receive_volume, demands_of_volume_users, sibling_volumes
+from orchestrator.core.volumes.copies import can_receive_volume, requirements_of_services_using, volumes_mounted_with
 from orchestrator.core.volumes.groups import has_unrelated_files, move_groups_of
 from orchestrator.core.volumes.moves import cancel_group_moves, cancel_move
 from orchestrator.core.volumes.primary_nodes import (
@@ -50,7 +50,7 @@ SILENT_TARGET_TIMEOUT = 15.0  # the same from when the new primary is down becau
 HOLD_CHECK_INTERVAL = 2.0  # seconds; changes of tasks do not trigger a look at the volumes
 
 
-def target_awaited_until(snapshot: Snapshot, volume: Volume, node: Node, now: float) -> float | None:
+def silent_target_awaited_until(snapshot: Snapshot, volume: Volume, node: Node, now: float) -> float | None:
     """The wall-clock time until which a move waits for a target node that sends no heartbeats. None if it does not
     wait."""
     primary, target = volume.home, snapshot.nodes.get(volume.home.next_node_id)
@@ -103,7 +103,7 @@ def continue_volume_move(snapshot: Snapshot, volume: Volume, node: Node, now: fl
     primary.for_drain = node.spec.availability == AVAILABILITY_DRAIN
     _copy_reported_labels(volume, node)
     is_empty = primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds() and not primary.filled
-    is_apart = is_empty and any(other.home.node_id != node.id for other in sibling_volumes(snapshot, volume))
+    is_apart = is_empty and any(other.home.node_id != node.id for other in volumes_mounted_with(snapshot, volume))
     if is_apart or is_new_and_empty(snapshot, volume):
         # No task has started with it, so there is nothing to send.
         set_primary(snapshot, volume, target.id, now, Timestamp())
@@ -111,7 +111,9 @@ def continue_volume_move(snapshot: Snapshot, volume: Volume, node: Node, now: fl
     if not primary.HasField("leaving_since"):
         route = node.id, target.id
         together = [
-            each for each in sibling_volumes(snapshot, volume) if (each.home.node_id, each.home.next_node_id) == route
+            each
+            for each in volumes_mounted_with(snapshot, volume)
+            if (each.home.node_id, each.home.next_node_id) == route
         ]
         if not all(
             _has_recent_copy(node, target, each, now) and not _awaits_checksum_comparison(node, target, each)
@@ -135,7 +137,9 @@ def _must_cancel_move(snapshot: Snapshot, volume: Volume, node: Node, target: No
 
 
 def _meets_constraints_of_services(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
-    return all(each.allows(node) for demand in demands_of_volume_users(snapshot, volume) for each in demand.constraints)
+    return all(
+        each.allows(node) for demand in requirements_of_services_using(snapshot, volume) for each in demand.constraints
+    )
 
 
 def _copy_reported_labels(volume: Volume, node: Node) -> None:

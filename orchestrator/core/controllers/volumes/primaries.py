@@ -31,7 +31,7 @@ from orchestrator.core.controllers.volumes.moving import (
     cancel_moves_to_full_nodes,
     continue_volume_move,
     may_keep_lease,
-    target_awaited_until,
+    silent_target_awaited_until,
 )
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.store import Change, Decision, Snapshot, Update, copy_of, earliest, kinds
@@ -46,7 +46,7 @@ from orchestrator.core.volumes.copies import RequirementsCache, choose_copy_node
 from orchestrator.core.volumes.failover import FailoverClock, replace_lost_primary, replace_unfit_primary
 from orchestrator.core.volumes.first_primary_node import find_first_primary
 from orchestrator.core.volumes.given_volumes import record_volumes_of_withdrawn_copies
-from orchestrator.core.volumes.moved_caches import release_lost_cache
+from orchestrator.core.volumes.moved_caches import clear_lost_primary_of_cache
 from orchestrator.core.volumes.moves import finish_namesake_move
 from orchestrator.core.volumes.patterns import apply_patterns
 from orchestrator.core.volumes.primary_nodes import (
@@ -97,7 +97,7 @@ class VolumePrimaries:
                 is_skipped = volume.spec.name in self.settled_volumes and _needs_no_decision(volume)
                 if is_skipped or not has_primary(volume) or has_unknown_backups(snapshot, volume):
                     continue
-                if released := release_lost_cache(snapshot, volume):
+                if released := clear_lost_primary_of_cache(snapshot, volume):
                     snapshot, changes = snapshot.with_changes(released), [*changes, *released]
                     continue
                 changed = copy_of(volume)
@@ -196,7 +196,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
         return now + FINAL_SYNC_TIMEOUT - waited if primary.HasField("leaving_since") else None
     if primary.HasField("leaving_since") and seconds_of(primary.leaving_since) < seconds_of(node.status.since) <= now:
         primary.ClearField("leaving_since")  # the node was down since then, so a move must become ready again
-    return target_awaited_until(snapshot, volume, node, now) or continue_volume_move(
+    return silent_target_awaited_until(snapshot, volume, node, now) or continue_volume_move(
         snapshot, volume, node, now, waited
     )
 

@@ -4,9 +4,9 @@ from collections import Counter
 
 from swarm.v1.types_pb2 import Node, Volume
 
-from orchestrator.core.scheduler.members import ranking_for_move
+from orchestrator.core.scheduler.members import node_sort_key_for_move
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.copies import can_run_tasks, demands_of_volume_users
+from orchestrator.core.volumes.copies import can_run_tasks, requirements_of_services_using
 from orchestrator.core.volumes.groups import MoveGroup
 from orchestrator.core.volumes.primary_nodes import copies_of, other_volumes_in_copy_set
 from orchestrator.core.volumes.room import FreeResources
@@ -26,11 +26,11 @@ def best_target_node(snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGrou
     )
     if not (able := list(targets.eligible_nodes())):
         return None
-    rankings = [ranking_for_move(snapshot, service, leaving) for service in group.services]
+    rankings = [node_sort_key_for_move(snapshot, service, leaving) for service in group.services]
     copies = [copy.node.id for volume in targets.volumes for copy in copies_of(snapshot, volume)]
     chosen = {copy.node_id for volume in targets.volumes for copy in volume.copies}
     in_set = (other for volume in targets.volumes for other in other_volumes_in_copy_set(snapshot, volume))
-    of_set = [demand for other in in_set for demand in demands_of_volume_users(snapshot, other)]
+    of_set = [demand for other in in_set for demand in requirements_of_services_using(snapshot, other)]
     arriving, beside = (
         Counter(each.home.next_node_id for each in snapshot.volumes),
         _nodes_with_slot_volumes(snapshot, users, group),

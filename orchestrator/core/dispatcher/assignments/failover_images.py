@@ -23,7 +23,7 @@ from orchestrator.core.volumes.failover_images import (
     nodes_able_to_run,
     pod_services,
 )
-from orchestrator.core.volumes.primary_nodes import has_slot_volumes, services_that_may_use
+from orchestrator.core.volumes.primary_nodes import has_templated_mounts, services_that_may_use
 
 type _ChangedIds = Mapping[Kind[Any], list[str]]
 
@@ -82,7 +82,7 @@ class FailoverImageTracker:
         yield from touched.get(kinds.SERVICE_LOGINS, ())
         tasks = filter(None, map(snapshot.tasks.get, touched.get(kinds.TASK, ())))
         for service in filter(None, map(snapshot.services.get, {task.service_id for task in tasks})):
-            if service.id in self._records or has_slot_volumes(service.spec.task):
+            if service.id in self._records or has_templated_mounts(service.spec.task):
                 yield service.id
         if kinds.TEAM in touched:
             yield from self._records

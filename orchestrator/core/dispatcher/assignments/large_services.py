@@ -35,7 +35,7 @@ class LargeServiceThreshold(NamedTuple):
             log.warning("%s=%s is ignored; write it as NODES,TASKS, for example 100,64", VARIABLE, text)
         return cls()
 
-    def large_size(self, snapshot: Snapshot, group: NetworkGroup) -> int:
+    def size_if_large(self, snapshot: Snapshot, group: NetworkGroup) -> int:
         """The number of tasks if the service is so large that nodes get only samples of its endpoints, or else 0.
 
         A large service stays large down to half of the threshold, so that updates do not switch it back and forth.

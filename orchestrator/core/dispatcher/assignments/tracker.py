@@ -112,7 +112,7 @@ class AssignmentTracker:
 
     def _size_if_large(self, group: NetworkGroup) -> int:
         with self._guard(kinds.SERVICE, group.service_id):
-            return self._threshold.large_size(self.snapshot, group)
+            return self._threshold.size_if_large(self.snapshot, group)
         return group.size
 
     def apply(self, snapshot: Snapshot, keys: Collection[Key] | None) -> AssignmentDiff | None:

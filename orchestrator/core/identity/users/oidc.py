@@ -39,7 +39,7 @@ type Json = dict[str, Any]
 
 
 @dataclass
-class Pending(Exception):
+class LoginPending(Exception):
     """The user has not confirmed the device's code yet."""
 
     slow_down: bool
@@ -172,7 +172,7 @@ async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLog
 async def finish_login(
     spec: IdentityProviderSpec, grant: ProviderGrant, now: float, *, needed_claims: Set[str]
 ) -> Json:
-    """The user's verified claims. Raises `Pending`, and the errors of `Issuer`."""
+    """The user's verified claims. Raises `LoginPending`, and the errors of `Issuer`."""
     issuer = await Issuer.discover(spec.issuer, spec.ca_pem)
     if grant.device_code:
         form = {"grant_type": "urn:ietf:params:oauth:grant-type:device_code", "device_code": grant.device_code}
@@ -181,7 +181,7 @@ async def finish_login(
     client = _oauth_client(spec, device=bool(grant.device_code))
     tokens = await _post_as_client(issuer, client, "token_endpoint", {**form, "code_verifier": grant.verifier})
     if grant.device_code and tokens.get("error") in ("authorization_pending", "slow_down"):
-        raise Pending(tokens["error"] == "slow_down")
+        raise LoginPending(tokens["error"] == "slow_down")
     if tokens.get("error"):
         raise _error_for_refusal(issuer, spec, tokens)
     claims = await issuer.verify(str(tokens.get("id_token")), client.id, now)

@@ -27,7 +27,7 @@ def format_login_code(session_id: str, secret: str) -> str:
     return f"{session_id}.{secret}"
 
 
-def add_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now: float) -> list[Change]:
+def add_login_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now: float) -> list[Change]:
     """Stores a code that a browser can exchange for a site's cookie.
 
     Raises PermissionDenied unless a route of the host admits the user of the code's session."""

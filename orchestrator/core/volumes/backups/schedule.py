@@ -27,7 +27,7 @@ from orchestrator.core.queries.restores import are_backups_being_restored
 from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.contents import node_yet_to_report_volumes
-from orchestrator.core.volumes.primary_nodes import describe_loss, is_primary_lost, volume_report_of
+from orchestrator.core.volumes.primary_nodes import describe_lost_primary, is_primary_lost, volume_report_of
 from orchestrator.stacks.states import has_served
 
 RETRY = 300.0  # seconds after a failed backup
@@ -61,7 +61,7 @@ def scheduled_backup_at(snapshot: Snapshot, subject: Subject) -> float:
 
     Retries and the backups that follow releases are not considered."""
     plan, status = subject.spec.backups, subject.backup
-    if (status.plan, status.secret_id, status.served) != (plan, secret_id(snapshot, plan), status.requested):
+    if (status.plan, status.secret_id, status.served) != (plan, backup_secret_id(snapshot, plan), status.requested):
         return 0.0
     return _next_scheduled_time(plan.schedule or SCHEDULE, seconds_of(status.attempted_at))
 
@@ -115,14 +115,14 @@ def why_backup_cannot_start(snapshot: Snapshot, subject: Subject) -> str:
         return ""
     primary = subject.home
     if primary.node_id and is_primary_lost(snapshot, subject):
-        return f"it {describe_loss(snapshot, subject)}"
+        return f"it {describe_lost_primary(snapshot, subject)}"
     if primary.conflict or node_yet_to_report_volumes(snapshot) is not None:
         return f"its node may not have its newest files; `{swarmctl('status')}` says more"
     held = volume_report_of(snapshot.nodes.get(primary.node_id), subject)
     return "" if primary.node_id and held.generation >= primary.generation else "no container has used it yet"
 
 
-def secret_id(snapshot: Snapshot, plan: BackupPlan) -> str:
+def backup_secret_id(snapshot: Snapshot, plan: BackupPlan) -> str:
     return (snapshot.table(kinds.SECRET).by_name(plan.secret) or Secret()).id
 
 
@@ -135,7 +135,7 @@ def backup_repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") ->
     return BackupRepository(plan=plan, volume=volume, secret=secret.spec.data, cluster_id=cluster_id)
 
 
-def protected_backups(status: BackupStatus, target: str) -> list[BackupSet]:
+def backups_exempt_from_retention(status: BackupStatus, target: str) -> list[BackupSet]:
     """The backups that the retention never removes: the last verified one, and the one that is being verified."""
     progress = read_back_of(status, target)
     return [BackupSet(at=at) for at in (progress.verified_at, progress.candidate_at) if at.seconds]
@@ -149,7 +149,7 @@ def repository_for_next_backup(snapshot: Snapshot, subject: Subject) -> BackupRe
     found = backup_repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
     found.has_backups = subject.backup.stored_in == found.plan.target
     found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)
-    found.kept_sets.extend(protected_backups(subject.backup, found.plan.target))
+    found.kept_sets.extend(backups_exempt_from_retention(subject.backup, found.plan.target))
     if are_backups_being_restored(snapshot, found.volume):
         found.plan.keep_last = MAX_KEPT
     return found

@@ -58,7 +58,7 @@ def backup_owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
     return BackupOwner(min((spec.name for spec in specs), default=name))
 
 
-def volumes_with_backups(snapshot: Snapshot, stack: str) -> list[Volume]:
+def stack_volumes_with_backups(snapshot: Snapshot, stack: str) -> list[Volume]:
     return [
         each
         for each in _volumes_with_backup_target(snapshot)

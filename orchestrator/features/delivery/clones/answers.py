@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.stacks_pb2 import Rehearsal, Release
 
-from orchestrator.core.controllers.expectations import route_check
+from orchestrator.core.controllers.expectations import build_route_check
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.queries.stacks import services_of
@@ -64,7 +64,7 @@ def checkable_routes(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[type
     for spec in specs:
         for route in spec.routes:
             if not route.redirect and route.port != CLOSED_PORT:
-                check = route_check(route, route.port or default_port(spec))
+                check = build_route_check(route, route.port or default_port(spec))
                 found[check.host + (route.path or "/")] = spec, check
     return found
 

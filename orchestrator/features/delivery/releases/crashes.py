@@ -11,7 +11,7 @@ from swarm.basics.errors import DeadlineExceeded
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.services.crashes import last_crash
+from orchestrator.core.services.crashes import last_task_of_crash_loop
 from orchestrator.core.services.verdicts import has_crashed
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
@@ -31,7 +31,7 @@ def is_watched_for_crashes(snapshot: Snapshot, release: stacks.Release, now: flo
 def update_state_from_crashes(history: ReleaseHistory, release: stacks.Release, now: float) -> None:
     snapshot = history.snapshot
     for entry, service in _services_still_on_release(snapshot, release):
-        crash = last_crash(snapshot, service, now)
+        crash = last_task_of_crash_loop(snapshot, service, now)
         if release.is_crashing:
             serves = any(map(is_serving, snapshot.tasks_except_on_silent_nodes(service.id)))
             if entry.name == release.failed_service and crash is None and serves:

@@ -35,7 +35,7 @@ from orchestrator.core.services.splits import split_volume_warnings
 from orchestrator.core.services.verdicts import is_stuck_in_paused_update, last_successful_revision_id
 from orchestrator.core.store import Change, Create, Key, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.core.store.changes import key_of_change, to_action
-from orchestrator.core.store.hidden import values_at
+from orchestrator.core.store.hidden import field_values_at
 from orchestrator.core.volumes.anonymous import path_with_inherited_data
 from orchestrator.features.delivery.releases.contents import current_objects, service_named
 from orchestrator.features.delivery.releases.data import find_previous_writer, spec_that_last_opened_data
@@ -192,7 +192,7 @@ class DraftTransaction:
         An earlier version with the same content becomes the newest again, so the tasks that still have it stay."""
         kind = kinds.kind_of(new)
         for old in reversed(self.snapshot.table(kind).versions(new.spec.name)):
-            is_same = values_at(old, kind.versioned) == values_at(new, kind.versioned)
+            is_same = field_values_at(old, kind.versioned) == field_values_at(new, kind.versioned)
             # The reaper may be removing a version that no revision names.
             if is_same and (kind, old.id) in self._objects_used_by_revisions:
                 return Update(kind.message(id=old.id, meta=old.meta, spec=new.spec, number=new.number))

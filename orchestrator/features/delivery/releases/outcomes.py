@@ -26,10 +26,10 @@ from orchestrator.core.controllers.progress import (
     measure_rollout,
 )
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
-from orchestrator.core.services.crashes import last_crash
+from orchestrator.core.services.crashes import last_task_of_crash_loop
 from orchestrator.core.services.edits import change_of_release
 from orchestrator.core.services.update_defaults import effective_failure_action
-from orchestrator.core.services.verdicts import crash_after_update, is_stuck_in_paused_update
+from orchestrator.core.services.verdicts import describe_crash_after_update, is_stuck_in_paused_update
 from orchestrator.core.store import Snapshot, earliest
 from orchestrator.core.store.states import is_unplaceable
 from orchestrator.features.delivery.releases.data import fallback_spec
@@ -105,7 +105,9 @@ def _measure_service(
     progress = measure_own_change(snapshot, own, entry.before, now)
     if progress.outcome == OUTCOME_OVERTAKEN:
         raise Conflict(progress.message)
-    if service.revision_id == entry.revision_id and (crash := crash_after_update(snapshot, service, entry.before)):
+    if service.revision_id == entry.revision_id and (
+        crash := describe_crash_after_update(snapshot, service, entry.before)
+    ):
         progress = RolloutProgress(OUTCOME_FAILED, f"service {entry.name} crashed after its update: {crash}")
     return _ServiceProgress(entry, service, progress)
 
@@ -137,7 +139,11 @@ def _has_failed(progress: RolloutProgress) -> bool:
 def is_converged_and_stable(snapshot: Snapshot, service: types.Service, now: float) -> bool:
     """Whether a service has converged and stays up."""
     progress = measure_rollout(snapshot, service, service.update_status, now)
-    return progress.outcome == OUTCOME_CONVERGED and not is_paused(service) and not last_crash(snapshot, service, now)
+    return (
+        progress.outcome == OUTCOME_CONVERGED
+        and not is_paused(service)
+        and not last_task_of_crash_loop(snapshot, service, now)
+    )
 
 
 def is_service_broken(snapshot: Snapshot, service: types.Service, now: float) -> bool:
@@ -146,7 +152,7 @@ def is_service_broken(snapshot: Snapshot, service: types.Service, now: float) ->
     return (
         _has_failed(progress)
         or is_stuck_in_paused_update(snapshot, service)
-        or last_crash(snapshot, service, now) is not None
+        or last_task_of_crash_loop(snapshot, service, now) is not None
     )
 
 

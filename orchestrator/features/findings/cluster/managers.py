@@ -44,7 +44,7 @@ def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iter
         return
     if not consensus.members:
         return
-    if not consensus.leader_id and not lost_managers(consensus):
+    if not consensus.leader_id and not unreachable_voter_ids(consensus):
         problem = "The managers have no leader, so the swarm cannot be changed and replaces no tasks"
         advice = "if this lasts, read the log on their hosts: /var/lib/swarm/logs/manager.log"
         yield finding("manager", "", "no-leader", problem, advice, severity=CRITICAL)
@@ -62,12 +62,12 @@ def voters(consensus: ConsensusStatus) -> list[str]:
     return [member.member.node_id for member in consensus.members if not member.learner]
 
 
-def lost_managers(consensus: ConsensusStatus) -> set[str]:
+def unreachable_voter_ids(consensus: ConsensusStatus) -> set[str]:
     """The ids of the managers that have a Raft vote, but are unreachable."""
     return {member.member.node_id for member in consensus.members if not member.learner and not member.reachable}
 
 
-def has_expired(node: types.Node, now: float) -> bool:
+def has_expired_certificate(node: types.Node, now: float) -> bool:
     """Whether the last certificate that the node reported has expired."""
     return 0 < seconds_of(node.description.certificate_expires_at) <= now
 
@@ -76,7 +76,7 @@ def advice_for_unreachable_node(node: types.Node | None, now: float, silence: Si
     """The advice for a node that does not answer."""
     if silence:
         return advice_from_probe_result(silence)
-    if node is not None and has_expired(node, now):
+    if node is not None and has_expired_certificate(node, now):
         return f"its certificate has expired: start swarmd there, and run `{swarmctl('swarm rejoin')}`"
     if node is not None and why_unfit(node):
         return f"repair that host, and reboot it: {quotation(why_unfit(node))}"
@@ -108,7 +108,7 @@ def advice_for_lost_host(snapshot: Snapshot, node_id: str) -> str:
 
 def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
     consensus = observed.consensus
-    count, lost = len(voters(consensus)), lost_managers(consensus)
+    count, lost = len(voters(consensus)), unreachable_voter_ids(consensus)
     needed, left = count // 2 + 1, count - len(lost)
     remaining = f"{left} of {count} managers {'is' if left == 1 else 'are'} left, and {needed} are needed"
     if left < needed:

@@ -24,7 +24,7 @@ from orchestrator.features.findings.cluster.addresses import advice_for_changed_
 from orchestrator.features.findings.cluster.managers import (
     advice_for_lost_host,
     advice_for_unreachable_node,
-    lost_managers,
+    unreachable_voter_ids,
 )
 from orchestrator.features.findings.cluster.old_nodes import is_refused_as_too_old
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, Observed, OpenKind, finding
@@ -50,7 +50,7 @@ def times_of_recent_node_failures(history: EventHistory, now: float) -> list[flo
 
 
 def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
-    lost = lost_managers(observed.consensus)
+    lost = unreachable_voter_ids(observed.consensus)
     for node in sorted(snapshot.nodes, key=node_name):
         with observed.own_faults.guard(STEP, kinds.NODE, node.id):
             if node.id not in lost and (

@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_READY, Node
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.cluster.managers import has_expired
+from orchestrator.features.findings.cluster.managers import has_expired_certificate
 from orchestrator.features.findings.finding import finding
 
 
@@ -32,6 +32,6 @@ def old_node_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         else:
             advice = f"run `{swarmctl('swarm upgrade')}`, or install the swarm's version on that host"
         advice += ". Its data stays"
-        if has_expired(node, now):
+        if has_expired_certificate(node, now):
             advice += f". If its certificate has expired, then run `{swarmctl('swarm rejoin')}` there"
         yield finding("node", node_name(node), "too-old", problem, advice, since=seconds_of(node.status.since))

@@ -50,7 +50,7 @@ def _was_started_before_release(job: Service, release: stacks.Release) -> bool:
     return all(entry.id != job.id for entry in release.services)
 
 
-def crashing_finding(
+def crashing_release_finding(
     snapshot: Snapshot, service: Service, release: stacks.Release, now: float, *, running: str, severity: str
 ) -> Finding:
     """The finding for a service whose crashes made `release` fail. `running` says how many of its tasks run."""

@@ -49,7 +49,7 @@ def copy_checksum_findings(snapshot: Snapshot, now: float, faults: Faults = STRI
                 yield from _overdue_comparison_findings(snapshot, volume, copies, now)
 
 
-def has_only_differing_files(snapshot: Snapshot, used: UsedVolume) -> bool:
+def holds_files_replaced_by_repair(snapshot: Snapshot, used: UsedVolume) -> bool:
     """Whether this volume only holds the old versions of files that a repair has overwritten in a copy.
 
     This module reports such volumes, so the other checks omit them."""

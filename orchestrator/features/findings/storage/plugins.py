@@ -8,7 +8,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY
 
-from orchestrator.core.queries.plugins import plugins_of, volume_driver_on_node
+from orchestrator.core.queries.plugins import volume_driver_on_node, volume_plugins_of
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import finding
@@ -23,7 +23,7 @@ def plugin_findings(snapshot: Snapshot) -> Iterator[Finding]:
         failed = sorted((node for node in nodes if volume_driver_on_node(node, name).error), key=node_name)
         driver = volume_driver_on_node(failed[0], name)
         is_managed = name in managed
-        if is_managed or any(name in plugins_of(snapshot, service.spec.task) for service in snapshot.services):
+        if is_managed or any(name in volume_plugins_of(snapshot, service.spec.task) for service in snapshot.services):
             problem = f"on {some_of(list(map(node_name, failed)))} {driver.error}"
             inspect = swarmctl("plugin inspect --pretty {}", name)
             advice = inspect if is_managed else "restart the plugin on that host"

@@ -32,7 +32,7 @@ from orchestrator.core.volumes.contents import (
     known_contents,
     sort_newest_first,
 )
-from orchestrator.core.volumes.dependents import warn_of_dependents
+from orchestrator.core.volumes.dependents import describe_dependents_at_risk
 from orchestrator.core.volumes.members import cluster_members_of, may_belong_to_cluster_member, quorum_using
 from orchestrator.core.volumes.primary_nodes import (
     commands_to_allow_node_for_volume,
@@ -68,7 +68,7 @@ def command_to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, fai
 
 def empty_start_warning(snapshot: Snapshot, service: Service) -> str:
     """The warning to print before a command that starts a task without its data. Empty if no other data is at risk."""
-    others = warn_of_dependents(snapshot, [service])
+    others = describe_dependents_at_risk(snapshot, [service])
     if quorum_of(service.spec):
         return others + STARTS_EMPTY
     warning = (MAY_REPLICATE if cluster_members_of(snapshot, service.spec) else "") + others
@@ -93,7 +93,7 @@ def volume_recovery_commands(snapshot: Snapshot, volume: Volume) -> str:
             origin_of_settings(snapshot, each.spec.labels) for each in services_using_volume(snapshot, volume)
         ).lasting(commands)
     may_start_empty = _start_empty_command(volume) in commands
-    others = warn_of_dependents(snapshot, services_using_volume(snapshot, volume)) if may_start_empty else ""
+    others = describe_dependents_at_risk(snapshot, services_using_volume(snapshot, volume)) if may_start_empty else ""
     return _data_loss_warning(snapshot, volume, found, others) + commands
 
 
@@ -106,7 +106,7 @@ def _sort_candidates_for_advice(
 ) -> list[VolumeContents]:
     """Sorts the candidates: the files in use first, and copies on nodes that a failover would avoid last."""
     ordered = list(found)
-    if runs_despite_backup(snapshot, volume):
+    if runs_despite_newer_backup(snapshot, volume):
         ordered.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
     if default := default_copy_to_promote(snapshot, volume):
         avoided = {each.node.id for each in copies_to_avoid(snapshot, volume, default, copies_of(snapshot, volume))}
@@ -180,7 +180,7 @@ def _recovery_for_quorum_member(snapshot: Snapshot, volume: Volume, found: Seque
         snapshot, services_using_volume(snapshot, volume), volume.home.node_id, volume.home.removed.hostname
     )
     return (
-        warn_of_dependents(snapshot, services_using_volume(snapshot, volume))
+        describe_dependents_at_risk(snapshot, services_using_volume(snapshot, volume))
         + STARTS_EMPTY
         + unpin
         + _start_empty_command(volume)
@@ -215,7 +215,7 @@ def _describe_recovery(volume: Volume, chosen: VolumeContents) -> str:
     return f"continues from {chosen}"
 
 
-def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:
+def runs_despite_newer_backup(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether tasks still use the volume although its latest backup has writes that it lacks.
 
     False if it is lost, or has a conflict that stops its tasks."""

@@ -33,20 +33,20 @@ from orchestrator.core.volumes.leftovers import leftovers_of
 from orchestrator.core.volumes.members import quorum_using
 from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
+    best_reachable_copy,
     commands_to_allow_node_for_volume,
     copies_of,
     default_copy_to_promote,
-    describe_loss,
+    describe_lost_primary,
     is_missing_on_primary,
     is_primary_lost,
-    newest_copy,
     origin_of_constraints,
     services_using_volume,
     uncopied_sibling_volume,
     volume_report_of,
 )
 from orchestrator.core.volumes.sets import failover_time, volumes_with_later_writes
-from orchestrator.core.volumes.waits import describe_undecided_contents
+from orchestrator.core.volumes.waits import describe_competing_contents
 from orchestrator.features.findings.causes import (
     Causes,
     caused_by,
@@ -56,14 +56,14 @@ from orchestrator.features.findings.causes import (
 )
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
 from orchestrator.features.findings.storage.anonymous import lost_anonymous_volume_findings
-from orchestrator.features.findings.storage.comparisons import has_only_differing_files
+from orchestrator.features.findings.storage.comparisons import holds_files_replaced_by_repair
 from orchestrator.features.findings.storage.data import commands_to_return_to_snapshots
 from orchestrator.features.findings.storage.ignored import ignored_contents_findings
 from orchestrator.features.findings.storage.leftovers import leftover_findings
 from orchestrator.features.findings.storage.majorities import add_quorum_state
 from orchestrator.features.findings.storage.remedies import (
     command_to_set_copies,
-    runs_despite_backup,
+    runs_despite_newer_backup,
     volume_recovery_commands,
 )
 from orchestrator.features.findings.storage.room import disk_space_finding
@@ -123,7 +123,7 @@ def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume, now: floa
     if not (problem := _describe_conflict(snapshot, volume)):
         return None
     advice = f"choose its contents; the others are kept: {volume_recovery_commands(snapshot, volume)}"
-    if runs_despite_backup(snapshot, volume):
+    if runs_despite_newer_backup(snapshot, volume):
         problem += "; its tasks keep running, but no new one can start"
         advice = f"if another swarm uses {volume.spec.backups.target}, turn its backups off. Then {advice}"
     found = finding("volume", name, _CONFLICT, problem, advice, severity=CRITICAL)
@@ -140,7 +140,7 @@ def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
 def _describe_conflict(snapshot: Snapshot, volume: types.Volume) -> str:
     if (primary := snapshot.nodes.get(volume.home.node_id)) is not None:
         return str(conflict_on(snapshot, volume.spec.name, primary) or "")
-    return describe_undecided_contents(snapshot, volume) if has_primary(volume) else ""
+    return describe_competing_contents(snapshot, volume) if has_primary(volume) else ""
 
 
 def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> CompleteCopy | None:
@@ -171,7 +171,7 @@ def advice_to_wait_for_failover(snapshot: Snapshot, volumes: Sequence[types.Volu
 
 def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding:
     primary, copy = snapshot.nodes.get(volume.home.node_id), copy_that_takes_over(snapshot, volume)
-    where, gone = describe_loss(snapshot, volume), is_missing_on_primary(snapshot, volume)
+    where, gone = describe_lost_primary(snapshot, volume), is_missing_on_primary(snapshot, volume)
     back = "let its host join again" if primary is None else f"bring the {'files' if gone else 'node'} back"
     advice = f"{back}. Or continue elsewhere: {volume_recovery_commands(snapshot, volume)}"
     since = seconds_of(primary.status.since) if primary is not None and not gone else 0.0
@@ -292,7 +292,7 @@ def _advice_after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: flo
 
 def _unusable_copies_finding(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
     """The finding for a volume whose tasks could not run on the node with its newest copy. Otherwise None."""
-    copy = newest_copy(snapshot, volume)
+    copy = best_reachable_copy(snapshot, volume)
     if copy is not None and (other := uncopied_sibling_volume(snapshot, volume, copy.node)):
         problem = f"has a copy, but its tasks also need the volume {other}, which has none"
         advice = command_to_set_copies(snapshot, volume_named(snapshot, other), 1)
@@ -410,7 +410,7 @@ def _superseded_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:
 def _is_removable_superseded_volume(snapshot: Snapshot, node: types.Node, used: types.UsedVolume) -> bool:
     if node.status.state != types.NODE_STATE_READY or not is_superseded_volume(used.name):
         return False
-    if has_only_differing_files(snapshot, used) or _is_scheduled_for_removal(node, used.name):
+    if holds_files_replaced_by_repair(snapshot, used) or _is_scheduled_for_removal(node, used.name):
         return False
     return not any(services_using_volume(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name))))
 

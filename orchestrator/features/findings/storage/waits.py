@@ -34,7 +34,7 @@ from orchestrator.core.queries.advice import node_reference, origin_of_settings
 from orchestrator.core.queries.pods import planned_pod_revision
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.dependents import warn_of_dependents
+from orchestrator.core.volumes.dependents import describe_dependents_at_risk
 from orchestrator.core.volumes.directories import (
     PinningDirectory,
     directories_pinning_service,
@@ -43,7 +43,7 @@ from orchestrator.core.volumes.directories import (
 from orchestrator.core.volumes.members import may_belong_to_cluster_member, quorum_using
 from orchestrator.core.volumes.primary_nodes import (
     command_to_allow_node,
-    has_slot_volumes,
+    has_templated_mounts,
     services_using_volume,
 )
 from orchestrator.core.volumes.slots import volume_locations_of_slot
@@ -79,7 +79,7 @@ def advice_for_waiting_task(snapshot: Snapshot, task: Task) -> str:
     return advice_for_data_wait(snapshot, task, pod.spec.task if pod else TaskSpec(), remedy)
 
 
-def explain_wait(snapshot: Snapshot, task: Task) -> str:
+def status_message_with_advice(snapshot: Snapshot, task: Task) -> str:
     """The task's status message. For a task that waits for its data, the result has the problem and the full advice."""
     if cause_of(task.status) != TASK_CAUSE_AWAITS_DATA or not (advice := advice_for_waiting_task(snapshot, task)):
         return task.status.message
@@ -265,7 +265,7 @@ def _commands_to_bring_volume_to_node(
     if holder.status.state == NODE_STATE_READY:
         yield swarmctl("service move {} {}", _service_move_argument(snapshot, task), node) + " (takes the volume along)"
     volume, empty = volume_named(snapshot, name), swarmctl("volume promote --empty --node {} {}", node, name)
-    others = warn_of_dependents(snapshot, services_using_volume(snapshot, volume))
+    others = describe_dependents_at_risk(snapshot, services_using_volume(snapshot, volume))
     if quorum_using(snapshot, volume):
         yield others + STARTS_EMPTY + empty
         return
@@ -279,5 +279,5 @@ def _service_move_argument(snapshot: Snapshot, task: Task) -> str:
     """The argument for `service move`: SERVICE.SLOT if each slot has its own volumes, and otherwise the service's
     name."""
     revision = snapshot.revisions.get(task.revision_id)
-    alone = task.slot and revision is not None and has_slot_volumes(revision.spec.task)
+    alone = task.slot and revision is not None and has_templated_mounts(revision.spec.task)
     return f"{task.service_name}.{task.slot}" if alone else task.service_name

@@ -18,7 +18,7 @@ MENTIONED_FOR = 3600.0  # seconds after a task's last kill
 KILLS_FOR_WARNING = 3
 
 
-def memory_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+def out_of_memory_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports services whose processes were killed for lack of memory.
 
     Tasks of earlier revisions are ignored, so a higher limit ends the finding."""

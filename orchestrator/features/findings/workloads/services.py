@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.controllers.disruption import find_lasting_block
-from orchestrator.core.controllers.drains import find_drain_block, tasks_without_successor
+from orchestrator.core.controllers.drains import drained_tasks_with_stuck_successor, find_drain_block
 from orchestrator.core.controllers.modes.global_mode import nodes_keeping_old_tasks
 from orchestrator.core.controllers.progress import ServiceTaskCounts, TaskCounter
 from orchestrator.core.controllers.runs import is_last_run_skipped
@@ -43,7 +43,7 @@ from orchestrator.core.volumes.slots import local_volume_names
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.causes import caused_by
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
-from orchestrator.features.findings.stacks.releases import advice_for_paused_update, crashing_finding
+from orchestrator.features.findings.stacks.releases import advice_for_paused_update, crashing_release_finding
 from orchestrator.features.findings.storage.majorities import add_quorum_state_if_tasks_missing
 from orchestrator.features.findings.storage.replicas import split_replica_findings
 from orchestrator.features.findings.storage.volumes import (
@@ -90,7 +90,7 @@ def _task_findings(snapshot: Snapshot, counts: TaskCounter, service: types.Servi
     """Reports the main reason why the service's tasks do not run. Also reports a blocked update or drain, and recent events."""
     found = counts.of(service)
     # A slot that a drain leaves running gets one finding: it waits for its data, or it is held.
-    held = {each.task.slot for each in tasks_without_successor(snapshot, service, now)}
+    held = {each.task.slot for each in drained_tasks_with_stuck_successor(snapshot, service, now)}
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
     tasks = [task for task in tasks if task.slot not in held or not is_ended(task)]
     crashing = _crashing_finding(snapshot, service, tasks, found, now)
@@ -159,7 +159,7 @@ def _crashing_finding(
     current, running = [task for task in tasks if not is_of_earlier_run(service, task)], _describe_running_count(found)
     if release := crashing_release(snapshot, service):
         severity = _severity_of_crashes(service, tasks, found, now)
-        return crashing_finding(snapshot, service, release, now, running=running, severity=severity)
+        return crashing_release_finding(snapshot, service, release, now, running=running, severity=severity)
     if is_last_run_skipped(snapshot, service) or not (loop := find_crash_loop(service, current, now)):
         return None
     return finding(

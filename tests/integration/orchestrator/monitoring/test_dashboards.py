@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied
 from swarm.monitoring import table
 
-from orchestrator.features.findings.teams import member_of
+from orchestrator.features.findings.teams import caller_in_team
 from orchestrator.monitoring.panels import definitions, model
 from orchestrator.monitoring.settings import DASHBOARDS, as_yaml
 from tests.support.monitoring.clusters import REMOVED, STACKS, state
@@ -120,7 +120,7 @@ async def test_a_removed_service_keeps_its_lines_but_has_no_row(agent: Agent) ->
 
 
 async def test_a_member_gets_only_the_own_services(agent: Agent) -> None:
-    ann = member_of("shop")
+    ann = caller_in_team("shop")
     found = await agent.read("swarm", caller=ann)
     assert not re.search("blog|shopxdb|Node|Host|Manager|OfSwarm", str(found))
     assert [row.name for each in found.tables for row in each.rows] == ["shop.db", "shop_web"]
@@ -130,7 +130,7 @@ async def test_a_member_gets_only_the_own_services(agent: Agent) -> None:
     own, whole = await agent.read("service", "shop_web", caller=ann), await agent.read("service", "shop_web")
     assert own.charts == whole.charts
 
-    of_no_team = await agent.read("swarm", caller=member_of("removed"))
+    of_no_team = await agent.read("swarm", caller=caller_in_team("removed"))
     assert not (of_no_team.figures or of_no_team.charts or of_no_team.tables or of_no_team.alerts or of_no_team.notices)
     for type_, name, error in (
         ("service", "blog_web", NotFound),

@@ -14,7 +14,7 @@ from swarm.basics.errors import NotFound
 from swarm.v1.dashboards_pb2 import Dashboard
 
 from orchestrator.api.dashboards.exported import reading
-from orchestrator.features.findings.teams import member_of
+from orchestrator.features.findings.teams import caller_in_team
 from tests.support.monitoring.clusters import state
 from tests.support.monitoring.served import Agent, Server, agent_of, running
 from tests.support.prometheus import Prometheus
@@ -109,7 +109,7 @@ async def agent(server: Server, tmp_path: Path) -> AsyncIterator[Agent]:
 
 
 async def page(agent: Agent, service: str = "shop_web", **more: Any) -> Dashboard.Exported:
-    found = await agent.read("service", service, caller=member_of("shop"), **more)
+    found = await agent.read("service", service, caller=caller_in_team("shop"), **more)
     assert not found.notices
     return found.exported
 

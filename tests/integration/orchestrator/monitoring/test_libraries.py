@@ -10,7 +10,7 @@ from swarm.basics.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dashboards_pb2 import Dashboard
 
-from orchestrator.features.findings.teams import member_of
+from orchestrator.features.findings.teams import caller_in_team
 from orchestrator.monitoring.panels.definitions import INTERNAL
 from tests.support.monitoring.clusters import state
 from tests.support.monitoring.served import Agent, Server, agent_of, running
@@ -182,7 +182,7 @@ async def test_a_latency_has_the_bucket_of_its_library(agent: Agent, service: st
 
 
 async def test_a_member_sees_only_the_requests_of_the_own_services(agent: Agent) -> None:
-    found = await agent.read("swarm", caller=member_of("shop"))
+    found = await agent.read("swarm", caller=caller_in_team("shop"))
     assert rows(found, *TITLES)["shop_pricing"] == USUAL and "blog" not in str(found)
 
 

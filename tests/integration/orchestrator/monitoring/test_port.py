@@ -17,7 +17,7 @@ from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server
 
-from orchestrator.core.identity.monitoring import task_token
+from orchestrator.core.identity.monitoring import token_for_task_metrics
 from orchestrator.lab.monitoring import PROGRAM
 from orchestrator.prometheus.monitoring_port import MonitoringPort
 from tests.support.cli.releases import Swarm
@@ -81,7 +81,7 @@ def test_only_the_current_token_opens_the_port(swarm: Swarm, port: int) -> None:
         assert status(port, former) == status(port, former, "/sd/nodes") == 401
         assert status(port, token, "/metrics/agent?node=other") == 404
         assert status(port, token, "/metrics/manager?node=m1") == 502
-        own = task_token(swarm.api.snapshot.cluster.monitoring)
+        own = token_for_task_metrics(swarm.api.snapshot.cluster.monitoring)
         assert status(port, own) == status(port, own, TASK_TARGETS) == 200
         assert status(port, token, TASK_TARGETS) == 404 and status(port, former_own, TASK_TARGETS) == 401
         swarm.run("monitoring disable")

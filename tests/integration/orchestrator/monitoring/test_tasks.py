@@ -21,7 +21,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.monitoring_pb2_grpc import add_NodeUsageServicer_to_server
 
 from agent.services.usage import NodeUsageService
-from orchestrator.core.identity.monitoring import set_monitoring, task_token
+from orchestrator.core.identity.monitoring import set_monitoring, token_for_task_metrics
 from orchestrator.core.queries.scraping import PORT_LABEL, TARGET_LABELS
 from orchestrator.core.store import Create
 from orchestrator.features.findings.workloads.scrapes import GRACE_PERIOD, scrape_findings
@@ -128,7 +128,7 @@ async def test_prometheus_stores_what_tasks_may_write_and_findings_explain_the_r
     monkeypatch.setattr("agent.containers.exporters.EXPORTER_TIMEOUT", 2)
     store = swarm.world.store
     snapshot = store.snapshot()
-    (tmp_path / "token").write_text(task_token(snapshot.cluster.monitoring))
+    (tmp_path / "token").write_text(token_for_task_metrics(snapshot.cluster.monitoring))
     (tmp_path / "ca.pem").write_bytes(snapshot.cluster.monitoring.certificate_pem)
     async with AsyncExitStack() as stack:
         port, web = (stack.enter_context(reserved_port()) for _ in range(2))

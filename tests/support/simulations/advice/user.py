@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main as program
 from orchestrator.core.store import kinds
-from orchestrator.features.findings.storage.waits import explain_wait
+from orchestrator.features.findings.storage.waits import status_message_with_advice
 from tests.support.simulations.advice.cases import opened
 from tests.support.simulations.advice.command_line import CommandLine
 from tests.support.simulations.control_plane.stacks import StackWorld
@@ -51,7 +51,7 @@ class User:
     def all_advice(self) -> str:
         """That of `status`, and that of the waiting tasks."""
         findings, snapshot = (each.advice for each in self.terminal.findings()), self.world.snapshot
-        return " ".join((*findings, *(explain_wait(snapshot, task) for task in snapshot.tasks)))
+        return " ".join((*findings, *(status_message_with_advice(snapshot, task) for task in snapshot.tasks)))
 
 
 @pytest.fixture

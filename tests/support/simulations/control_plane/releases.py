@@ -13,10 +13,10 @@ from orchestrator.api.services.requests import change_service
 from orchestrator.core.controllers.judging import (
     INTERVAL,
     TimeWindows,
+    changes_storing_verdicts,
     due_error_rate_check,
     may_check_error_rate,
-    nodes_of_other_services,
-    verdict_changes,
+    nodes_of_other_services_in_stack,
 )
 from tests.support.responses import Responses
 from tests.support.simulations.control_plane.world import World, copy_of_spec, service_spec
@@ -67,11 +67,11 @@ class ReleaseWorld(World):
             )
             if trial is not None and (trial.finished or self.now % INTERVAL < STEP):
                 traffic = TimeWindows(*(responses.last(seconds, self.now) for seconds in astuple(trial.windows)))
-                asked = nodes_of_other_services(self.snapshot, trial, self.now)
+                asked = nodes_of_other_services_in_stack(self.snapshot, trial, self.now)
                 trial = replace(
                     trial, is_disturbed=trial.is_disturbed or not all(self.agents[node.id].reachable for node in asked)
                 )
-                if changes := verdict_changes(self.snapshot, trial, traffic):
+                if changes := changes_storing_verdicts(self.snapshot, trial, traffic):
                     assert not self.commit("judge", changes).error_kind
         self.after(STEP, self._step)
 

@@ -15,7 +15,7 @@ from agent.tasks.data import data_outcome, has_ended_early
 from agent.tasks.events import Exited, Report
 from agent.tasks.machine import exit_report
 from agent.tasks.ports import AwaitedPorts
-from agent.tasks.readiness import is_start_timeout_over, may_convert_without_timeout, task_start_timeout
+from agent.tasks.readiness import is_database_without_start_timeout, is_start_timeout_over, task_start_timeout
 
 COMPLETED = exit_report(Exited(0))
 CRASHED = exit_report(Exited(1))
@@ -58,7 +58,7 @@ def port_wait(task: types.Task, spec: types.ServiceSpec, age: float, since_write
     """`age` is the seconds since the task's start, and `since_write` the seconds since its last write of data."""
     awaited = AwaitedPorts.of(task, spec, ExpectedPorts("", frozenset(route_ports(spec)), frozenset()))
     is_over = is_start_timeout_over(task_start_timeout(task, spec), age, since_write)
-    is_late = is_over and not may_convert_without_timeout(task, spec)
+    is_late = is_over and not is_database_without_start_timeout(task, spec)
     if not awaited or awaited.may_run_despite_closed_port([], age, is_late=is_late):
         return PortWait.RUNS
     return PortWait.FAILS if is_late else PortWait.WAITS

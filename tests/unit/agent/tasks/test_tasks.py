@@ -611,7 +611,7 @@ async def test_a_singleton_stays_prepared_until_it_has_its_lease(agents: Agents)
     tasks.apply(world(task))
     await agents.host.sink.until("t1", types.TASK_STATE_READY)
     await idle()
-    assert (tasks.workers["t1"].status.state, tasks.lease_needs()) == (types.TASK_STATE_READY, {"t1": True})
+    assert (tasks.workers["t1"].status.state, tasks.needs_lease_by_task()) == (types.TASK_STATE_READY, {"t1": True})
     agents.host.leases.granted.set()
     await agents.host.sink.until("t1", RUNNING)
 

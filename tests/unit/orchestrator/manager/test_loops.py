@@ -29,7 +29,7 @@ from tests.support.waiting import TIMEOUT, until
 async def test_each_loop_restarts_alone_and_is_reported(
     hosts: Callable[[str], Host], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(collector, "exempt_store", lambda: None)  # it would outlast the test
+    monkeypatch.setattr(collector, "exempt_store_from_gc", lambda: None)  # it would outlast the test
     brief = {"bootstrap", "leader event", "feature level", "stored times", "first reports", "old managers"}
     host, supervisor = hosts("m1"), FaultySupervisor("manager", brief)
     host.init()

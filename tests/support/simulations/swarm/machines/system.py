@@ -152,7 +152,7 @@ def _machine(loop):
     yield os, "statvfs", lambda path: os.statvfs_result((4096, 4096, *[10**7] * 6, 0, 255))
     yield description, "_memory_bytes", lambda: 8 << 30
     yield description, "architecture_of", lambda machine: "amd64"
-    yield collector, "exempt_store", lambda: None
+    yield collector, "exempt_store_from_gc", lambda: None
     yield submitting, "git_commit", lambda directory: ""
     # The kernel would stamp files with the real time.
     yield VolumeStore, "_record_time_of_use", lambda self, name, at=None: touch(self, name, at or loop.wall())
@@ -212,7 +212,7 @@ def _containers(world):
         return namespace.name in world.senders
 
     yield listeners.read_listeners, read_listeners
-    yield route_checks.ask, ask
+    yield route_checks.send_route_check, ask
     yield last_line.last_line, read_last_line
     yield traffic.count_traffic, count_traffic
     yield traffic.has_sent_data, has_sent_data

@@ -16,7 +16,7 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 
 from agent.tasks.events import Report
-from agent.tasks.supervisor import replaces_writer
+from agent.tasks.supervisor import must_wait_for_old_writer
 from agent.volumes.leases import needs_lease
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.core.dispatcher.leader.nodes import Down, PendingNodeChanges
@@ -225,7 +225,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         """An agent waits for the stopping tasks that its task replaces as a user of a volume."""
         volumes = {path: storage for path, storage in box.program.paths.items() if storage not in BIND_MOUNTS}
         for old, (path, storage) in product(self._on(box.host), volumes.items()):
-            if box.shares(path, old) and replaces_writer(
+            if box.shares(path, old) and must_wait_for_old_writer(
                 box.task, box.spec, old.task, box.sources[path], is_single=storage is Storage.SINGLE_WRITER
             ):
                 return True

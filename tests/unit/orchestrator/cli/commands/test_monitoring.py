@@ -8,7 +8,7 @@ import pytest
 import yaml
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 
-from orchestrator.core.identity.monitoring import task_token
+from orchestrator.core.identity.monitoring import token_for_task_metrics
 from orchestrator.core.store import kinds
 from tests.support.cli.releases import SilentAgent, Swarm
 from tests.support.managers.api import ServedApi
@@ -34,7 +34,7 @@ def test_the_printed_stack_is_the_deployed_one_and_shows_no_token(swarm: Swarm) 
 
     swarm.run("monitoring enable --detach --grafana")
     assert list(swarm.api.snapshot.table(kinds.SECRET)) == list(first.table(kinds.SECRET))
-    own, outside = task_token(first.cluster.monitoring), swarm.run("monitoring scrape-config")
+    own, outside = token_for_task_metrics(first.cluster.monitoring), swarm.run("monitoring scrape-config")
     assert token in outside and own not in outside + swarm.file.read_text()
     assert first.table(kinds.SECRET).by_name("swarm-monitoring-token").spec.data == own.encode()
 

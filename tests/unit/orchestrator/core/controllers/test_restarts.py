@@ -101,10 +101,10 @@ def _nodes(up: int, down: int) -> Snapshot:
 )
 def test_only_a_mass_loss_is_paced(up: int, down: int, paced: bool) -> None:
     budget = ReplacementBudget()
-    budget.count_lost_nodes(_nodes(up, down), 100.0)
+    budget.refresh_from_lost_nodes(_nodes(up, down), 100.0)
     granted = sum(budget.try_take_token() for _ in range(1000))
     assert granted == (20 if paced else 1000)
     if paced:
         assert 100.0 < budget.next_token_at() <= 100.1
-        budget.count_lost_nodes(_nodes(up, down), 100.5)
+        budget.refresh_from_lost_nodes(_nodes(up, down), 100.5)
         assert sum(budget.try_take_token() for _ in range(1000)) == 10

@@ -13,7 +13,7 @@ from orchestrator.core.identity.membership import (
     split_advertised,
     with_role,
 )
-from orchestrator.core.identity.revocation import check_not_removed_by_recovery, is_demoted, is_revoked, revoke
+from orchestrator.core.identity.revocation import check_not_removed_by_recovery, is_demoted, is_revoked, revoke_node
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from tests.support.managers.certificates import MANAGER, WORKER
 from tests.support.managers.enrolment import NOW, beginning
@@ -120,15 +120,15 @@ def test_a_node_that_just_joined_may_be_newer_than_a_replica(snapshot: Snapshot)
 def test_a_removed_node_is_never_believed_again(snapshot: Snapshot) -> None:
     assert snapshot.cluster is not None
     cluster = copy_of(snapshot.cluster)
-    revoke(cluster, "w9", NOW)
+    revoke_node(cluster, "w9", NOW)
     assert is_revoked(snapshot.with_changes([Update(cluster)]), peer("w9", age=0), NOW)
 
 
 def test_only_a_node_left_behind_by_a_recovery_gets_the_epoch(snapshot: Snapshot) -> None:
     assert snapshot.cluster is not None
     cluster = copy_of(snapshot.cluster)
-    revoke(cluster, "m8", NOW, epoch=7)
-    revoke(cluster, "w9", NOW)
+    revoke_node(cluster, "m8", NOW, epoch=7)
+    revoke_node(cluster, "w9", NOW)
     cut = snapshot.with_changes([Update(cluster)])
     with pytest.raises(HistoryCut, match=r"without manager m8 \(epoch 7\).*swarm leave --force"):
         check_not_removed_by_recovery(cut, peer("m8", Role.MANAGER))
@@ -156,11 +156,11 @@ def test_a_demoted_manager_is_still_a_member_but_no_manager(snapshot: Snapshot) 
 def test_the_list_of_removed_nodes_forgets_what_time_has_dealt_with(snapshot: Snapshot) -> None:
     assert snapshot.cluster is not None
     cluster = copy_of(snapshot.cluster)
-    revoke(cluster, "w1", NOW)
-    revoke(cluster, "w2", NOW + 10)
-    revoke(cluster, "w2", NOW + 20)
+    revoke_node(cluster, "w1", NOW)
+    revoke_node(cluster, "w2", NOW + 10)
+    revoke_node(cluster, "w2", NOW + 20)
     assert [entry.node_id for entry in cluster.revoked_nodes] == ["w1", "w2"]
-    revoke(cluster, "w3", NOW + 90 * 86400 + 5)
+    revoke_node(cluster, "w3", NOW + 90 * 86400 + 5)
     assert [entry.node_id for entry in cluster.revoked_nodes] == ["w2", "w3"]
 
 

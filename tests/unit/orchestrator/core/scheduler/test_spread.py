@@ -28,7 +28,7 @@ def test_each_task_that_goes_is_the_most_crowded_of_the_rest(node_ids: list[str]
     left = dict(enumerate(node_ids))
     for index in TaskSpread(snapshot, PREFERENCES, node_ids).most_crowded_first():
         spread = TaskSpread(snapshot, PREFERENCES, left.values())
-        assert index == max(left, key=lambda each: (spread.crowding(snapshot.nodes[left[each]]), each))
+        assert index == max(left, key=lambda each: (spread.task_counts_around(snapshot.nodes[left[each]]), each))
         del left[index]
     assert not left
 

@@ -10,7 +10,7 @@ import pytest
 from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.core.store.collector import exempt_store, gc_paused
+from orchestrator.core.store.collector import exempt_store_from_gc, gc_paused
 
 
 @pytest.fixture(autouse=True)
@@ -29,7 +29,7 @@ def with_tasks(count: int) -> Snapshot:
 
 @pytest.mark.slow
 def test_the_work_of_the_collector_does_not_grow_with_the_store() -> None:
-    exempt_store()
+    exempt_store_from_gc()
     snapshot = with_tasks(20_000)
     gc.collect()
     gc.collect()
@@ -38,7 +38,7 @@ def test_the_work_of_the_collector_does_not_grow_with_the_store() -> None:
 
 @pytest.mark.slow
 def test_the_work_of_the_collector_does_not_grow_with_services_or_their_changes() -> None:
-    exempt_store()
+    exempt_store_from_gc()
     changes = [Create(Service(id=f"s{number}", spec={"name": f"s{number}"})) for number in range(4_000)]
     snapshot = Snapshot().with_changes(changes)
     gc.collect()
@@ -51,7 +51,7 @@ def test_a_cycle_that_lived_through_many_writes_is_freed_with_its_snapshot() -> 
     class Call:
         pass
 
-    exempt_store()
+    exempt_store_from_gc()
     call = Call()
     call.itself, call.snapshot = call, with_tasks(5_000)
     gc.collect(0)
@@ -92,7 +92,7 @@ def test_a_collection_does_not_disturb_a_thread_that_fills_a_tuple() -> None:
                 sizes.append(size)
         return switch_threads if len(sizes) < 16 else None
 
-    exempt_store()
+    exempt_store_from_gc()
     sizes, tracing = [10], sys.gettrace()
     with ThreadPoolExecutor() as threads:
         filling = threads.submit(lambda: tuple(items()))

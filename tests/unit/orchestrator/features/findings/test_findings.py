@@ -20,7 +20,7 @@ from orchestrator.core.volumes.waits import (
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.nodes import count_recent_node_failures
 from orchestrator.features.findings.storage.volumes import volume_findings
-from orchestrator.features.findings.workloads.memory import memory_findings
+from orchestrator.features.findings.workloads.memory import out_of_memory_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from tests.support.snapshots.findings import DAY, NOW, kinds, managers, node, service, swarm, task, three
 
@@ -172,7 +172,7 @@ def test_a_task_that_waits_for_a_directory_of_its_host_says_how_to_start_empty()
 def test_only_repeated_kills_for_memory_are_a_problem(count: int, age: int, severities: list[str]) -> None:
     running = task("t1", types.TASK_STATE_RUNNING)
     running.status.memory_kills.CopyFrom(types.MemoryKills(count=count, last_at=timestamp(NOW - age)))
-    found = memory_findings(swarm(*three(), service(), running), NOW)
+    found = out_of_memory_findings(swarm(*three(), service(), running), NOW)
     assert [each.severity for each in found] == severities
 
 

@@ -10,7 +10,13 @@ from swarm.v1.types_pb2 import Service, ServiceSpec
 from swarm.v1.users_pb2 import Credential, Membership, Rights, User, UserSpec
 
 from orchestrator.core.identity.users import credentials
-from orchestrator.core.identity.users.site_cookies import CODE_SECONDS, MAX_COOKIES, add_code, proxy_login, redeem_code
+from orchestrator.core.identity.users.site_cookies import (
+    CODE_SECONDS,
+    MAX_COOKIES,
+    add_login_code,
+    proxy_login,
+    redeem_code,
+)
 from orchestrator.core.store import Create, Remove, Snapshot, Store, Update, kinds
 
 ROUTES = ("*.shop.test,login=shop", "open.shop.test", "root.test,login=@admins", "blog.test,login=blog")
@@ -24,7 +30,7 @@ START = Store().snapshot().with_changes([Create(each) for each in OBJECTS])
 
 
 def with_code(snapshot: Snapshot = START, host: str = "a.shop.test") -> Snapshot:
-    return snapshot.with_changes(add_code(snapshot, CreateSiteCodeRequest(host=host, state="mine"), "s.code", 0))
+    return snapshot.with_changes(add_login_code(snapshot, CreateSiteCodeRequest(host=host, state="mine"), "s.code", 0))
 
 
 def redeemed(snapshot: Snapshot, now: float = 1, **other: str) -> Snapshot:

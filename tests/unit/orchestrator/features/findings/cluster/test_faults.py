@@ -13,7 +13,7 @@ from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.features import findings
 from orchestrator.features.findings.cluster import nodes
 from orchestrator.features.findings.storage import volumes
-from orchestrator.features.findings.teams import member_of
+from orchestrator.features.findings.teams import caller_in_team
 from tests.support.simulations.control_plane.actions import raising
 from tests.support.snapshots.findings import NOW, TEAMS, kinds, managers, node, service, swarm, three
 
@@ -49,7 +49,7 @@ def test_status_names_what_it_could_not_check_and_shows_the_rest(
     faults = Faults()
     assert status(faults) == status(faults) >= {f"warning {name} not-checked", *OTHERS}
     assert len(caplog.records) == 1
-    assert ("warning  not-checked" in status(faults, member_of("db"))) == (not name)
+    assert ("warning  not-checked" in status(faults, caller_in_team("db"))) == (not name)
     with pytest.raises(KeyError, match="a bug"):
         status(STRICT)
     monkeypatch.undo()

@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.dispatcher.liveness import HeartbeatDeadlines
 from orchestrator.core.store.history import EventHistory
 from orchestrator.features.findings.observer import FIRST_REPORTS, Observer
-from orchestrator.features.findings.teams import member_of, visible_findings
+from orchestrator.features.findings.teams import caller_in_team, visible_findings
 from tests.support.clock import ManualClock
 from tests.support.snapshots.findings import NOW, kinds, managers, service, swarm, task, three
 
@@ -26,7 +26,7 @@ async def test_status_does_not_know_until_each_node_has_reported_or_is_down() ->
     await asyncio.sleep(60)
     found = await observer.findings()
     assert "warning  just-started" in kinds(found)
-    assert kinds(visible_findings(snapshot, found, member_of("other"), NOW)) == ["warning  just-started"]
+    assert kinds(visible_findings(snapshot, found, caller_in_team("other"), NOW)) == ["warning  just-started"]
 
     assert liveness.take_expired_nodes(60.0) == ["m2"]
     await asyncio.sleep(FIRST_REPORTS - 1)
