@@ -76,7 +76,7 @@ def test_a_swarm_across_two_clouds(cloud: TestLab, tmp_path: Path) -> None:
     lab.swarmctl("run", "-d", "--name=alone", "shop", node="m1")
     run_in(first.namespace, "ip", "route", "add", "172.17.9.0/24", "dev", "eth0")
     run_in(second.namespace, "ip", "route", "add", "10.2.0.0/16", "dev", "eth0")
-    for text in ("hides addresses of 10.2.0.0/16 from w1", "overlaps with its route to 172.17.9.0/24"):
+    for text in ("overlaps the host network 10.2.0.0/16 on w1", "overlaps with its route to 172.17.9.0/24"):
         eventually(lambda text=text: text in status(lab), timeout=60, period=0.5)
     lab.swarmctl("restart", "alone", node="m1")
     eventually(lambda: "172.17.9.0/24" not in status(lab), timeout=60, period=0.5)

@@ -88,7 +88,7 @@ class Freezer:
                     if commands.after:
                         await self._run_command(user, commands.after)
                 except SwarmError as error:  # the other containers still need the command
-                    log.warning("the volume's command for after a copy failed in container %s: %s", user, error)
+                    log.warning("the volume's --after command failed in container %s: %s", user, error)
                     failures.append(error)
         if failures:
             raise failures[0]

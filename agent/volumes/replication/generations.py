@@ -224,7 +224,9 @@ def must_save_copy(copy: VolumeMetadata, incoming: VolumeMetadata, volume: types
     sent = VolumeMetadata(volume_id=volume.id, generation=incoming.generation, version=incoming.version)
     relation = volume_versions.compare(sent, copy)
     if relation in (Relation.NEWER, Relation.DIVERGED):
-        raise Conflict(f"its copy of the volume {volume.spec.name} has writes that the volume lacks, and was kept")
+        raise Conflict(
+            f"its copy of the volume {volume.spec.name} has writes that the volume lacks, so it was not overwritten"
+        )
     if relation is Relation.SUPERSEDED and not (
         volume_versions.has_version(sent) and volume_versions.has_version(copy)
     ):

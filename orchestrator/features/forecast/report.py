@@ -130,7 +130,7 @@ def _describe_worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> s
         subject = f"the {first.type} {subject}"
     text = f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(subject, loss=loss)}"
     alone = _first_volume_out_of_sync(worst) if first.outcome == LOSES_DATA else None
-    return f"{text}, and {alone.name} would no longer match {some_of(alone.ahead, 1)}" if alone else text
+    return f"{text}, and {alone.name} would have older data than {some_of(alone.ahead, 1)}" if alone else text
 
 
 def _urgency_sort_key(effect: Effect) -> tuple[int, int, bool, str]:

@@ -198,5 +198,5 @@ def _inherit_possible_effect(effect: Effect, cause: Effect) -> bool:
         effect.reason = f"it would keep running, but may need the service {cause.name}"
     else:
         effect.outcome, effect.reason = UNKNOWN, f"it may need the service {cause.name}"
-    effect.advice = f"name {cause.name} in `depends_on` of its clients"
+    effect.advice = f"add {cause.name} to `depends_on` of each service that needs it"
     return True

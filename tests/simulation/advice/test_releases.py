@@ -123,7 +123,7 @@ def scaled_and_restarted(world: DataWorld) -> None:
 @pytest.mark.parametrize(
     ("step", "advice"),
     [
-        (one_way, f"{NAMED}, which is one-way"),
+        (one_way, f"{NAMED}, which is one-way: earlier releases fail on its data"),
         (rolled_back, NAMED),
         (rolled_back_by_service, NAMED),
         (updated_by_hand, NAMED),
@@ -153,7 +153,10 @@ def test_no_rollback_of_a_rollback_is_advised() -> None:
 
 
 def test_a_database_is_not_sent_back_to_an_earlier_version() -> None:
-    assert errors(released(db="db:2")).advice == f"{NAMED}, whose rollback would give a database an earlier version"
+    assert (
+        errors(released(db="db:2")).advice
+        == f"{NAMED}. A rollback is risky: it would start an older database version on data that the newer one may have converted"
+    )
 
 
 @pytest.mark.parametrize("is_back", [False, True])

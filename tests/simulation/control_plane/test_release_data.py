@@ -453,7 +453,7 @@ def test_a_release_whose_tasks_keep_crashing_is_no_target_of_a_requested_rollbac
     world.release_of(forum("C", db="db:2", worker="bad"))
     assert world.releases[-1].restores == 2, "an automatic one goes no further than to what ran before"
     assert (version_of(world.service("worker").spec), world.running("shop_db")) == ("B", [("db:2", "")])
-    with pytest.raises(FailedPrecondition, match="has not served"):
+    with pytest.raises(FailedPrecondition, match="has not succeeded"):
         world.roll_back_stack(2)
 
 

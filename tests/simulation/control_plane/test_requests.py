@@ -177,7 +177,7 @@ def test_a_rollback_warns_if_other_data_becomes_live(world: RequestWorld) -> Non
     moved.services[-1].name, moved.services[-1].task.container.mounts[0].target = "shop_members", "/members"
     world.deploy(moved)
     world.finish()
-    assert any("which data is live" in each and "shop_new" in each for each in world.ask(roll_back).warnings)
+    assert any("which data the services use" in each and "shop_new" in each for each in world.ask(roll_back).warnings)
 
 
 def test_an_approval_is_for_one_request(world: RequestWorld) -> None:

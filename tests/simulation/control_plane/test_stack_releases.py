@@ -48,7 +48,7 @@ def test_rollbacks_go_further_back_and_run_no_migration(world: StackWorld) -> No
         world.roll_back_stack()
         world.finish()
         assert (world.versions(), len(world.snapshot.services)) == ({version}, services)
-    with pytest.raises(FailedPrecondition, match="no earlier release that served"):
+    with pytest.raises(FailedPrecondition, match="no earlier successful release"):
         world.roll_back_stack()
     world.roll_back_stack(3)
     world.finish()
@@ -102,7 +102,7 @@ def test_service_rollback_skips_revisions_that_did_not_serve() -> None:
     assert version_of(world.service("web").spec) == "A" and len(world.task_ids("web")) == 2
     with pytest.raises(FailedPrecondition, match="no previous revision that ran successfully"):
         world.roll_back(world.service("web").id)
-    with pytest.raises(FailedPrecondition, match="has not served"):
+    with pytest.raises(FailedPrecondition, match="has not succeeded"):
         world.roll_back_stack(2)
     world.roll_back_stack()
     world.finish()

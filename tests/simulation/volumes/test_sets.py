@@ -113,7 +113,7 @@ def test_status_names_the_volume_that_is_ahead_with_both_times_for_a_day() -> No
     assert "later writes would remain in rows" in predicted(world, without=["n3"])["files"].reason
     each = scenarios(world.snapshot, ForecastRequest(without=["n3"]), managers(), world.now)
     found = [forecast(world.snapshot, one, list(world.snapshot.services), world.now) for one in each]
-    expected = "without n3, app would lose about 60 s of writes, and files would no longer match rows"
+    expected = "without n3, app would lose about 60 s of writes, and files would have older data than rows"
     assert summarize_forecasts(found) == summarize_forecasts(found, is_note=True) == expected
     world.run(7)
     world.crash("n3")

@@ -27,7 +27,7 @@ def check_databases_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequ
 
     `specs` are the services of the stack that is cloned."""
     if not clone.volumes and not any(spec.clone.restore.args for spec in specs):
-        raise FailedPrecondition(f'no volume of stack "{clone.source}" has backups; give it `x-backups`')
+        raise FailedPrecondition(f'no volume of stack "{clone.source}" has backups; add `x-backups` to its volumes')
     for spec in specs:
         service = service_named(snapshot, spec.name)
         if service is None or spec.clone.HasField("restore") or not is_database(snapshot, service):
@@ -35,7 +35,7 @@ def check_databases_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequ
         if lacking := data_without_backups(clone, spec):
             raise DeadlineExceeded(
                 f"{NOT_PROVED}: database {spec.name} has data in {min(lacking)}, which has no backups; "
-                "give that `x-backups`, or the service `x-clone.restore`, and release that change first"
+                "add `x-backups` to that volume or `x-clone.restore` to the service, and deploy that change first"
             )
 
 

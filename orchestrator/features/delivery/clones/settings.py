@@ -184,7 +184,7 @@ def _check_egress(snapshot: Snapshot, name: str, destinations: Sequence[str]) ->
         subnet, port = parse_destination(text)
         if subnet is None or not is_open(team_limits_for(snapshot, name).egress, subnet, port):
             raise PermissionDenied(
-                f'allow-egress: {text} is more than the team of stack "{name}" may connect to; '
+                f'allow-egress: {text} includes addresses or ports that the team of stack "{name}" may not connect to; '
                 "narrow it, or ask an administrator"
             )
 

@@ -177,7 +177,7 @@ def adapt_for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.S
         if 0 < (room := _replica_limit_from_production(snapshot, spec)) < wanted:
             spec.clone.replicas = room
             notes.append(
-                f"the clone has only {room} replicas of {spec.name}, because production finds no node for more"
+                f"the clone has only {room} replicas of {spec.name}, because no node can run more in the original stack either"
             )
         if not is_job(spec):
             spec.update.failure_action = types.FAILURE_ACTION_PAUSE

@@ -88,7 +88,7 @@ def plan_clone_volumes(
             _check_node_can_run_clone(snapshot, node, source, mounting)
             clone.volumes.add(source=source, name=own, node_id=node.id)
     if clone.from_backups and not clone.volumes and not clone.rehearsal_id:
-        raise FailedPrecondition(f'no volume of stack "{clone.source}" has backups; give it `x-backups`')
+        raise FailedPrecondition(f'no volume of stack "{clone.source}" has backups; add `x-backups` to its volumes')
     return warnings
 
 

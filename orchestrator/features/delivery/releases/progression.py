@@ -69,7 +69,11 @@ def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) 
         return ReleaseStep(history.commits(), CRASH_CHECK)
     if not has_outcome(release) and is_from_original_swarm(snapshot, release.meta):
         return fail_stuck_release(
-            snapshot, release, now, ids=ids, error=Conflict("the swarm was restored to a time during this release")
+            snapshot,
+            release,
+            now,
+            ids=ids,
+            error=Conflict("the swarm was restored from a state that was saved while this release was in progress"),
         )
     release = history.edit(release)
     if release.state == stacks.RELEASE_STATE_PENDING:

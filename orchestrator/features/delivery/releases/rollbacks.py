@@ -253,7 +253,7 @@ def _add_rollback_release(
         )
     if release.source == stacks.RELEASE_SOURCE_ROLLBACK:
         for each in describe_data_left_behind(snapshot, stack, prune=True, empty=empty):
-            release.warnings.append(f"the rollback changes which data is live: {each}")
+            release.warnings.append(f"the rollback changes which data the services use: {each}")
     release.warnings.extend(_reverted_secret_warnings(LaterEdits(snapshot, release, stack).stack_with_edits(), running))
     return history.add(release, stack)
 
@@ -265,5 +265,5 @@ def _reverted_secret_warnings(stack: Stack, running: Stack) -> list[str]:
         return []
     return [
         f"the rollback brings back the earlier content of {some_of(names)};\n"
-        "  if a database has the new password already, deploy again with that"
+        "  if a database has the new password already, deploy again with that password"
     ]

@@ -100,7 +100,7 @@ def reasons_to_wait_for_overwrite(request: StackRequest, changed: Sequence[str])
         raise Conflict("the stack was changed meanwhile, so the image is rehearsed again")
     if changed:
         since = "while it waited" if request.stage == StackRequest.STAGE_WAITING else "after it began"
-        return [f"a user changed or rolled back {some_of(changed)} {since}, and it would undo that"]
+        return [f"a user changed or rolled back {some_of(changed)} {since}, and the request would undo that"]
     return []
 
 

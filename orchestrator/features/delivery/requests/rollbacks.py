@@ -134,7 +134,7 @@ def _check_one_way_releases(
         return options
     risk = f"release {one_way.number} was approved as one-way: earlier ones failed on its data in the rehearsal"
     if not is_allowed:
-        advice = f"deploy a fix, or return to its snapshots as `{swarmctl('status')}` says; --yes keeps today's data"
+        advice = f"deploy a fix, or return to its snapshots as `{swarmctl('status')}` says; --yes rolls back anyway, on the current data"
         raise FailedPrecondition(f"{risk}; {advice}")
     return replace(options, warnings=[*options.warnings, risk])
 
@@ -207,7 +207,7 @@ def _require_served_release(history: ReleaseHistory, number: int) -> Release:
         raise NotFound(f'stack "{name}" {lacks} release {number}; {advice}')
     if not has_served(release):
         raise FailedPrecondition(
-            f'release {number} of stack "{name}" has not served, and a rollback needs a successful one; {advice}'
+            f'release {number} of stack "{name}" has not succeeded, and a rollback needs a successful one; {advice}'
         )
     return release
 
@@ -278,7 +278,7 @@ def _default_rollback_target(history: ReleaseHistory, now: float, *, undoes_last
             f'the earlier releases of stack "{history.name}" were rolled back; choose one with --to '
             f"(`{swarmctl('stack history {}', history.name)}` lists them)"
         )
-    raise FailedPrecondition(f'stack "{history.name}" has no earlier release that served; deploy files that work')
+    raise FailedPrecondition(f'stack "{history.name}" has no earlier successful release; deploy files that work')
 
 
 def _was_rolled_back(history: ReleaseHistory, release: Release) -> bool:

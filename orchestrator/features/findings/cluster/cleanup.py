@@ -33,7 +33,7 @@ def delayed_cleanup_findings(snapshot: Snapshot) -> Iterator[Finding]:
     listed = "; ".join(f"{what} ({some_of(names, MAX_NAMED)})" for what, names in going.items() if names)
     problem = (
         f"Automatic clean-up begins {when}. If nothing changes, the managers then remove {listed or 'nothing'}. "
-        "Hosts also limit their old images and the logs of exited tasks"
+        "Each host also starts to delete unused images and logs of exited tasks that exceed its limits"
     )
     advice = (
         f"to keep an image, run `{swarmctl('image tag IMAGE NAME')}` on a host that has it; "

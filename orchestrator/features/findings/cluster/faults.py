@@ -97,7 +97,7 @@ def diverged_manager_findings(snapshot: Snapshot, observed: Observed) -> Iterato
             advice = f"give it a fresh copy; on another manager, run `{rejoin}`"
             if not has_majority and len(differences) < len(voters):  # this one may have the last good copy
                 advice = "demote no manager until the leader has compared all; they must be up and run the same version"
-            problem = f"has another state ({what}) than {others}"
+            problem = f"has a copy of the swarm's state that differs ({what}) from that of {others}"
             yield finding(
                 "manager", snapshot.nodes.name_of(node_id), "state-differs", problem, f"{advice}. {REPORT_BUG_ADVICE}"
             )

@@ -181,11 +181,11 @@ def _manager_count_findings(snapshot: Snapshot, consensus: ConsensusStatus) -> I
         problem = "has one host. Keep a copy of its settings elsewhere"
         advice = swarmctl("swarm snapshot save FILE")
     elif count == 1:
-        problem = "has a single manager: if that host is lost, so is the swarm. Three protect it from a failure"
+        problem = "has a single manager: if that host is lost, so is the swarm. With three managers, it survives the loss of one"
     elif count == 2:
-        problem = "has two managers and needs both. A third one protects it from a failure"
+        problem = "has two managers and needs both. With three, it survives the loss of one"
     elif count % 2 == 0:
-        problem = f"has {count} managers, which protect it no better than {count - 1}"
+        problem = f"has {count} managers, but survives no more manager failures than with {count - 1}"
     else:
         return
     yield finding("manager", "", "few-managers", f"The swarm {problem}", advice, severity=severity, since=since)

@@ -40,8 +40,8 @@ def _overlap_finding(
     if network.spec.name == DEFAULT_NETWORK:  # it cannot be removed, but a host sets it up only for its tasks
         is_harmless |= not any(task.node_id in names for task in snapshot.tasks.on_network(network.id))
     problem = (
-        f"has the subnet {network.subnet}, which hides addresses of {some_of(list(map(str, sorted(hidden))))} "
-        f"from {some_of(sorted(names.values()))}"
+        f"has the subnet {network.subnet}, which overlaps the host network {some_of(list(map(str, sorted(hidden))))} "
+        f"on {some_of(sorted(names.values()))}, so the addresses in both may be unreachable there"
     )
     severity = NOTE if is_harmless else WARNING
     advice = advice_to_replace_network(snapshot, network, larger=False)

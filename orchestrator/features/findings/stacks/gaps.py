@@ -25,6 +25,6 @@ def ignored_protection_findings(snapshot: Snapshot) -> Iterator[Finding]:
             "stack",
             stack,
             "ignored-protection",
-            f"runs without a protection that its files ask for, at {some_of(sorted(names))}",
+            f"runs without security settings of its files, which the swarm does not apply: {some_of(sorted(names))}",
             "follow the warnings that the deployment printed for these settings, and deploy the files again",
         )

@@ -110,11 +110,11 @@ def _release_advice(snapshot: Snapshot, release: Release, found: Finding) -> str
     if release.state == stacks.RELEASE_STATE_ROLLED_BACK or release.restores:
         return f"{text}, which {'is a rollback' if release.restores else 'was rolled back'}"
     if any(each.one_way for each in since_target):
-        return f"{text}, which is one-way" if release.one_way else text
+        return f"{text}, which is one-way: earlier releases fail on its data" if release.one_way else text
     if not _may_rollback_fix_problem(release, found) or not _is_release_still_current(snapshot, release, since_target):
         return text
     if _would_rollback_endanger_data(snapshot, release, target, since_target):
-        return f"{text}, whose rollback would give a database an earlier version"
+        return f"{text}. A rollback is risky: it would start an older database version on data that the newer one may have converted"
     return f"{text}. If that is the cause: {swarmctl('stack rollback --to {} {}', target.number, release.stack)}"
 
 

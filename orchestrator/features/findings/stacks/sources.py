@@ -83,7 +83,10 @@ def _followed_image_findings(snapshot: Snapshot, source: Source) -> Iterator[Fin
         if not images or (state == FollowedImage.AVAILABLE and source.spec.images.release and held is None):
             continue
         if state == FollowedImage.AVAILABLE and source.spec.images.release and held is not None:
-            text, advice = f"{text}, but request {held.request} comes first", approval_advice(name, held.request)
+            text, advice = (
+                f"{text}, but request {held.request} must be approved first",
+                approval_advice(name, held.request),
+            )
         elif state == FollowedImage.AVAILABLE:
             advice = _advice_to_update_images(snapshot, source, images)
         reason = " ".join(images[0].error.split())

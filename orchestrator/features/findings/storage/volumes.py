@@ -122,7 +122,7 @@ def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume, now: floa
         return _lost_volume_finding(snapshot, volume, now)
     if not (problem := _describe_conflict(snapshot, volume)):
         return None
-    advice = f"choose its contents; the others are kept: {volume_recovery_commands(snapshot, volume)}"
+    advice = f"choose which contents to use; the others are not deleted: {volume_recovery_commands(snapshot, volume)}"
     if runs_despite_newer_backup(snapshot, volume):
         problem += "; its tasks keep running, but no new one can start"
         advice = f"if another swarm uses {volume.spec.backups.target}, turn its backups off. Then {advice}"
@@ -284,7 +284,7 @@ def _advice_after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: flo
         is_awaited = node.status.state == types.NODE_STATE_DOWN and node.spec.availability != types.AVAILABILITY_DRAIN
         if is_awaited and now < until:
             return (
-                f"its copy waits for {node_name(node)} until {show_time(until, '')}. To give it to another node now: "
+                f"its copy waits for {node_name(node)} until {show_time(until, '')}. To make the copy on another node now: "
                 + swarmctl("node update --availability drain {}", node_reference(snapshot, node))
             )
     return "remove the cause; the node tries again by itself"
@@ -335,7 +335,7 @@ def _out_of_sync_with_stack_findings(snapshot: Snapshot, volume: types.Volume) -
             volume.spec.name,
             "others-ahead",
             f"went back to {to}, but later writes remain in {shown}",
-            "check what the application stored between these times: a row may lack its file, or a file its row",
+            "check what the application stored between these times: a database row may refer to a missing file, or a file may have no row",
             since=seconds_of(volume.rewind.at),
             severity=NOTE,
         )

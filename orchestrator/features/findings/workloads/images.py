@@ -66,7 +66,7 @@ def _platform_variant_findings(
     if not holders:
         away = node_references(snapshot, (each.node_id for each in others if each.confirmed))
         advice = f"bring back node {away}; or {_REBUILD_ADVICE}" if away else _REBUILD_ADVICE
-        problem = f"{subject}is on no ready node that keeps it, and {need} it"
+        problem = f"{subject}is not stored for the swarm on any ready node, and {need} it"
         if catalog.is_only_for_rollbacks(snapshot, image):
             found = finding("image", name, "image-lost", f"{problem}; backups leave it out", "", severity=NOTE)
         else:

@@ -56,7 +56,11 @@ def _failed_scrape_findings(snapshot: Snapshot, service: types.Service, seen: Un
 
 
 def _missing_scrape_target_finding(service: types.Service, seen: UnscrapedService) -> Finding:
-    state = "is scraped without limits, and its dashboard lacks its metrics" if seen.is_direct else "is not scraped"
+    state = (
+        "is scraped with no limit on the number or size of its metrics, and its dashboard does not show them"
+        if seen.is_direct
+        else "is not scraped"
+    )
     return finding(
         "service",
         service.spec.name,

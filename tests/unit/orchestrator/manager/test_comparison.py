@@ -76,7 +76,7 @@ async def test_the_odd_manager_is_named_even_if_it_leads(odd: int, is_busy: bool
     assert await swarm.found() == await swarm.found() == []
     swarm.alter(f"n{odd}")
     assert await swarm.found() == [(f"host{odd}", "state-differs")]
-    assert swarm.findings[0].problem == "has another state (node) than most managers"
+    assert swarm.findings[0].problem == "has a copy of the swarm's state that differs (node) from that of most managers"
     assert is_busy or swarm.log.index == 1  # comparing writes nothing
 
 

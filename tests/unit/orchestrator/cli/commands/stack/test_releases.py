@@ -38,8 +38,8 @@ def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> N
     assert swarm.history()[:2] == ["3|current|back to 1", "2|rolled back|web, worker, config site"]
     assert f"app:2@{DIGEST[7:14]}" in swarm.run("stack history s")
     assert "app:1@" in swarm.run("stack history s").splitlines()[1]
-    assert "no earlier release that served" in swarm.run("stack rollback s", 10), "a second call goes further back"
-    assert "has not served" in swarm.run("stack rollback --to 2 s", 10)
+    assert "no earlier successful release" in swarm.run("stack rollback s", 10), "a second call goes further back"
+    assert "has not succeeded" in swarm.run("stack rollback --to 2 s", 10)
     assert "has no release 9" in swarm.run("stack rollback --to 9 s", 3)
 
 

@@ -204,7 +204,7 @@ def test_a_request_that_waits_for_approval_stops_no_poll_and_status_names_the_im
     swarm.api.images["web:1"] = NEW
     assert "1111111 is available" in swarm.run("stack follow-images --release s")
     waiting, image = source_findings(swarm.api.snapshot)
-    assert image.problem == "can update web:1, but request 2 comes first" and image.advice == waiting.advice
+    assert image.problem == "can update web:1, but request 2 must be approved first" and image.advice == waiting.advice
     swarm.run("stack approve -q s 2")
     eventually(lambda: digests(swarm)[-2:] == [NEW, DIGEST] and not findings(swarm))  # the others are of the clone
 

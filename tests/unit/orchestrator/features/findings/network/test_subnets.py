@@ -29,4 +29,4 @@ def test_an_overlap_names_both_subnets_and_the_node(
     objects = [host, types.Network(id="net", spec=spec, subnet="10.0.0.0/20"), *[task("t1", "n1", "net")] * is_used]
     found = list(subnet_findings(Snapshot().with_changes(list(map(Create, objects)))))
     assert [one.severity for one in found] == severities
-    assert all(f"10.0.0.0/20, which hides addresses of {route} from host1" in one.problem for one in found)
+    assert all(f"10.0.0.0/20, which overlaps the host network {route} on host1" in one.problem for one in found)
