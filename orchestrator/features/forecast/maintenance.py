@@ -130,7 +130,8 @@ def _missing_image_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shor
 def _reasons_not_to_stop(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Iterator[str]:
     if not loss_scenario([node], consensus, now).keeps_quorum:
         for node_id in sorted(unreachable_voter_ids(consensus)):
-            yield f"the managers would lose their quorum without {node_name(node)} while {snapshot.nodes.name_of(node_id)} is unreachable"
+            other_name = snapshot.nodes.name_of(node_id)
+            yield f"the managers would lose their quorum without {node_name(node)} while {other_name} is unreachable"
     for other in snapshot.nodes:
         if other.description.shutting_down and other.status.state == types.NODE_STATE_READY:
             yield f"{node_name(other)} is shutting down"

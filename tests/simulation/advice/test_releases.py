@@ -155,7 +155,7 @@ def test_no_rollback_of_a_rollback_is_advised() -> None:
 def test_a_database_is_not_sent_back_to_an_earlier_version() -> None:
     assert (
         errors(released(db="db:2")).advice
-        == f"{NAMED}. A rollback is risky: it would start an older database version on data that the newer one may have converted"
+        == f"{NAMED}. A rollback is risky: an older database version would open data that the newer one may have converted"
     )
 
 

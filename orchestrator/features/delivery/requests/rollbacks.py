@@ -134,8 +134,8 @@ def _check_one_way_releases(
         return options
     risk = f"release {one_way.number} was approved as one-way: earlier ones failed on its data in the rehearsal"
     if not is_allowed:
-        advice = f"deploy a fix, or return to its snapshots as `{swarmctl('status')}` says; --yes rolls back anyway, on the current data"
-        raise FailedPrecondition(f"{risk}; {advice}")
+        advice = f"deploy a fix, or return to its snapshots as `{swarmctl('status')}` says"
+        raise FailedPrecondition(f"{risk}; {advice}; --yes rolls back on the current data")
     return replace(options, warnings=[*options.warnings, risk])
 
 

@@ -181,7 +181,7 @@ def _manager_count_findings(snapshot: Snapshot, consensus: ConsensusStatus) -> I
         problem = "has one host. Keep a copy of its settings elsewhere"
         advice = swarmctl("swarm snapshot save FILE")
     elif count == 1:
-        problem = "has a single manager: if that host is lost, so is the swarm. With three managers, it survives the loss of one"
+        problem = "has a single manager: if that host is lost, so is the swarm. With three, it survives the loss of one"
     elif count == 2:
         problem = "has two managers and needs both. With three, it survives the loss of one"
     elif count % 2 == 0:

@@ -114,7 +114,7 @@ def _release_advice(snapshot: Snapshot, release: Release, found: Finding) -> str
     if not _may_rollback_fix_problem(release, found) or not _is_release_still_current(snapshot, release, since_target):
         return text
     if _would_rollback_endanger_data(snapshot, release, target, since_target):
-        return f"{text}. A rollback is risky: it would start an older database version on data that the newer one may have converted"
+        return f"{text}. A rollback is risky: an older database version would open data that the newer one may have converted"
     return f"{text}. If that is the cause: {swarmctl('stack rollback --to {} {}', target.number, release.stack)}"
 
 

@@ -27,7 +27,7 @@ def unfinished_restore_or_deploy_findings(snapshot: Snapshot) -> Iterator[Findin
             problem = f"is stopped until its lost volume {stop.volume} is restored"
             advice = (
                 f"if `{swarmctl('volume restore --restart {}', stop.volume)}` was interrupted, repeat it; "
-                f"if the volume's node is back, and the volume has not moved to another node: {swarmctl('service start {}', name)}"
+                f"if the volume's node is back, and is still its primary node: {swarmctl('service start {}', name)}"
             )
             yield finding("service", name, "restore-unfinished", problem, advice, severity=CRITICAL)
         elif UNFINISHED_DEPLOY in service.spec.task.placement.constraints:

@@ -335,7 +335,8 @@ def _out_of_sync_with_stack_findings(snapshot: Snapshot, volume: types.Volume) -
             volume.spec.name,
             "others-ahead",
             f"went back to {to}, but later writes remain in {shown}",
-            "check what the application stored between these times: a database row may refer to a missing file, or a file may have no row",
+            "check what the application stored between these times: "
+            "a database row may refer to a missing file, or a file may have no row",
             since=seconds_of(volume.rewind.at),
             severity=NOTE,
         )
