@@ -67,7 +67,7 @@ def test_mysql_survives_failed_upgrades_with_its_rows(lab: TestLab, tmp_path: Pa
         sql("CREATE DATABASE shop; CREATE TABLE shop.orders (id int); INSERT INTO shop.orders VALUES (1), (2)")
 
         code, said = deploy(f"8.4 {FLAG}")  # its health check fails throughout the conversion
-        assert code == 7 and "its data returned to the snapshot" in said
+        assert code == 7 and "its data was restored from the snapshot" in said
         assert re.search("Server upgrade from .* completed", lab.run("service", "logs", "--all", "shop_db").stderr)
         assert sql(state) == ["8.0.33", "db-slot1", "2"] and len(volumes()) == 3
         sql("INSERT INTO shop.orders VALUES (3)")
@@ -167,7 +167,7 @@ def test_an_anonymous_volume_returns_to_its_snapshot_by_itself_or_by_the_advice(
     lab.swarmctl("service", "create", *flags, "web", "httpd", "-f", "-p", "8123")
     lab.swarmctl("exec", "db", "sh", "-c", "echo paid >/data/rows")
     eventually(lambda: ".anonymous-" in lab.swarmctl("volume", "ls", "-q"))
-    assert "its data returned to the snapshot" in update("true")
+    assert "its data was restored from the snapshot" in update("true")
     assert eventually(rows) == "paid"
 
     assert "may have converted its data" in update("wget -qO- http://peer/")
@@ -206,7 +206,7 @@ def test_the_copy_follows_a_restore_and_a_lost_host_restores_nothing(lab: TestLa
     )
     (task,) = lab.wait_running("db", 1)
     convert()
-    eventually(lambda: fails_with("its data returned to the snapshot"), timeout=120, period=1)
+    eventually(lambda: fails_with("its data was restored from the snapshot"), timeout=120, period=1)
     eventually(lambda: formats("data") == formats(copy) == ["1"], timeout=120)
     eventually(lambda: fails_with("runs its previous version"))
 

@@ -104,7 +104,7 @@ def scale_down_for_update(snapshot: Snapshot, service: Service) -> list[Change]:
         _do_tasks_block_placement(snapshot, wanted, each) for each in released
     ):
         changed.scaling.replicas = current_replicas(service) - 1
-        changed.scaling.reason = "an update needs the resources that a replica reserves"
+        changed.scaling.reason = "one replica is removed to free its reserved resources for an update"
     return [Update(changed)] if current_replicas(changed) < current_replicas(service) else []
 
 

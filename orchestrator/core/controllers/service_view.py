@@ -204,7 +204,7 @@ class ServiceState:
             each.volume.target for each in anonymous.anonymous_volumes_pinning_slot(self.snapshot, self.service, key)
         )
         path = next(own, "") or self.anonymous_data_path
-        return path and f"the new task takes over the anonymous volume at {path}"
+        return path and f"the new task reuses the anonymous volume at {path}"
 
     def has_anonymous_data_in_slot(self, key: SlotKey) -> bool:
         return bool(anonymous.anonymous_volumes_pinning_slot(self.snapshot, self.service, key))

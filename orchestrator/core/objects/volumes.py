@@ -48,7 +48,7 @@ def check_new_pattern(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
 
     A pattern is a name with `*`, whose settings apply to each volume that matches. Raises SwarmError."""
     if not (spec.copies.count or spec.backups.target):
-        raise InvalidArgument(f'the pattern "{spec.name}" would give its volumes nothing; add --copies or --backup-to')
+        raise InvalidArgument(f'the pattern "{spec.name}" sets neither copies nor backups; add --copies or --backup-to')
     if len(snapshot.table(kinds.VOLUME_PATTERN)) >= MAX_PATTERNS:
         raise ResourceExhausted(f"a swarm has at most {MAX_PATTERNS} patterns of volumes; remove one first")
     check_backup_secret(snapshot, spec.backups)

@@ -53,7 +53,7 @@ def describe_restore_wait(snapshot: Snapshot, stack: Stack) -> str:
     ):
         return f"{some_of(names)} {'has' if len(names) == 1 else 'have'} stopped"
     left = [each.name for each in restore.volumes if each.backup_id and not each.is_replaced]
-    return f"the swarm has replaced the files of {some_of(left)}" if left else "its volumes have a node"
+    return f"the swarm has replaced the files of {some_of(left)}" if left else "its volumes are assigned to a node"
 
 
 def are_backups_being_restored(snapshot: Snapshot, volume: str) -> bool:

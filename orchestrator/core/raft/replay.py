@@ -87,7 +87,7 @@ class Replay:
             try:
                 record = replace(record, payload=open_sealed(self.sealer, record.payload, record.context))
             except DecryptionFailed as error:
-                raise FailedPrecondition(f"the Raft log {name} cannot be read: {error}") from error
+                raise FailedPrecondition(f"the Raft log {name} cannot be decrypted: {error}") from error
         match record.kind:
             case Kind.ENTRY:
                 if self.entries and record.index != self.entries[-1][1] + 1:

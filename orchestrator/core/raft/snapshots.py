@@ -140,7 +140,7 @@ class SnapshotStore:
                 try:
                     yield _STATE, open_sealed(self._sealer, data, _associated_data(number))
                 except DecryptionFailed as error:
-                    raise FailedPrecondition(f"the Raft snapshot {name} cannot be read: {error}") from error
+                    raise FailedPrecondition(f"the Raft snapshot {name} cannot be decrypted: {error}") from error
             else:
                 yield kind, data
             number += 1

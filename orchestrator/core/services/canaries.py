@@ -98,7 +98,7 @@ def _check_change_suits_canary(service: types.Service, updated: types.Service) -
     old, new, name = service.spec, updated.spec, service.spec.name
     if updated.revision_id == service.revision_id:
         raise InvalidArgument(
-            f'service "{name}": the canary would be like the other tasks; name a change of the tasks, such as --image'
+            f'service "{name}": the canary would be identical to the other tasks; add a change, such as --image'
         )
     shared = {
         "domains": old.routes != new.routes,
@@ -109,7 +109,7 @@ def _check_change_suits_canary(service: types.Service, updated: types.Service) -
     for what, differs in shared.items():
         if differs:
             raise InvalidArgument(
-                f'service "{name}": a canary shares the {what} of its service; change that in an update without --canary'
+                f'service "{name}": a canary cannot change the {what}; do that in an update without --canary'
             )
     for mount in volume_mounts(new.task):
         if is_for_slot(mount.source):

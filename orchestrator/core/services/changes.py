@@ -74,13 +74,13 @@ def update_service(
     check_updatable(service, version)
     if service.spec.task.HasField("one_off"):
         raise FailedPrecondition(
-            f'service "{service.spec.name}" is a command of `service run` and cannot be updated; wait for it, or remove it'
+            f'service "{service.spec.name}" is a one-off job of `service run` and cannot be updated; wait for it, or remove it'
         )
     if spec.name != service.spec.name:
         raise InvalidArgument(f'name: service "{service.spec.name}" cannot be renamed to "{spec.name}"; create another')
     if mode_name(spec) != mode_name(service.spec):
         raise InvalidArgument(
-            f'mode: service "{spec.name}" is {mode_name(service.spec)} and cannot change that; create another'
+            f'mode: service "{spec.name}" is {mode_name(service.spec)}, and its mode cannot change; create another service'
         )
     stored = with_object_ids(snapshot, spec)
     if not is_rollback:
@@ -120,10 +120,13 @@ def update_service(
 
 
 def _update_role_recorded_by_upgrade(old: types_pb2.Service, new: types_pb2.Service, *, is_rollback: bool) -> None:
-    """Updates `new.earlier_role`, the role (such as database) that a swarm upgrade recorded for an older service.
+    """Keeps `new.earlier_role` up to date when a service from before a swarm upgrade changes.
 
-    The new spec is marked as examined, so that the upgrade records no role for it. If a label has overridden the recorded
-    role, the next change deletes the record. Until then, a rollback of that label brings the role back."""
+    That record says how the earlier swarmctl treated the service's data, for example as a database's. Changing the label
+    `swarm.database` only suspends the record, so that a rollback can restore it. The next update deletes it.
+
+    The upgrade computes a record for each spec whose digest is not in `examined_spec`. Storing the new digest there keeps
+    it from applying the earlier version's rules to a spec that this version wrote."""
     if new.spec == old.spec or old.created_by_level >= FIRST_LEVEL:
         return
     if not is_rollback and record_in_force(old.earlier_role, old.spec) != old.earlier_role:

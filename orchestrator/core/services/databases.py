@@ -177,4 +177,4 @@ def downgrade_warning(earlier: types.ServiceSpec) -> str:
     image, digest = earlier.task.container.image, earlier.task.container.image_digest
     if digest and not split_reference(image).tag:  # all its versions have this name
         image += f"@{digest.partition(':')[2][:7]}"
-    return f"{earlier.name} returns to an earlier version ({image}), which may not read what the later one has written"
+    return f"{earlier.name} returns to an older image ({image}), which may be unable to read the data that the newer one wrote"

@@ -126,7 +126,7 @@ def _start_rollback(
     restored, problem = spec_after_rollback(snapshot, service, previous)
     failed = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
     if any(task.status.data == types.DATA_OUTCOME_RESTORED for task in failed):
-        reason += "; it had answered no client, so its data returned to the snapshot"
+        reason += "; it had not served any client, so its data was restored from the snapshot"
     if problem:
         reason += f"; it keeps its routes, because {problem}"
     back, _ = undo_service_change(

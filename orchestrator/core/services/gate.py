@@ -178,6 +178,6 @@ def _autoscale_warnings(snapshot: Snapshot, old: Service, new: Service) -> Itera
         )
     if is_autoscaled(old.spec) and is_autoscaled(spec) and old.spec.mode != spec.mode:
         yield (
-            f'service "{spec.name}" autoscales, so {spec.mode.replicated.replicas} is its minimum of replicas; '
+            f'service "{spec.name}" autoscales, so {spec.mode.replicated.replicas} is its minimum number of replicas; '
             f"it has {current_replicas(new)} now"
         )

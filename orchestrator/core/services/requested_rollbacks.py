@@ -56,7 +56,10 @@ def roll_back_service(
         return AdmittedChanges([Update(changed)])
     if not number and _is_further_rollback_needless(snapshot, service):
         return AdmittedChanges(
-            [], [f"service {service.spec.name} went back already, so nothing changes; --to chooses an earlier revision"]
+            [],
+            [
+                f"service {service.spec.name} was rolled back already, so nothing changes; --to chooses an earlier revision"
+            ],
         )
     is_rolling_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED
     if not number and is_rolling_back and not is_automatic_rollback(service):
@@ -142,7 +145,7 @@ def undo_failed_command(
         return (
             None
             if own.is_undone(snapshot)
-            else without_rollback(f"nothing is left of your last change of service {name}")
+            else without_rollback(f"your last change of service {name} is no longer in effect")
         )
     _check_not_one_way(snapshot, service, served)
     undone = _roll_back_to_revision(snapshot, service, served, now, ids=ids, kept=kept)
@@ -248,13 +251,13 @@ def _why_no_previous_revision(snapshot: Snapshot, service: types_pb2.Service) ->
             "(ports, for example, with --publish-add and --publish-rm)"
         )
     if is_automatic_rollback(service):
-        reason = "went back already, because its update failed"
+        reason = "was rolled back already, because its update failed"
     elif (
         is_paused(service)
         and may_convert_data(snapshot, service)
         and last_successful_revision_id(snapshot, service) == service.revision_id
     ):
-        reason = "has opened its data with the new version, and an earlier one may not read it"
+        reason = "has run the new image on its data, which an older image may now be unable to read"
     elif service.rolled_back_revisions:
         reason = "has no earlier revision that ran successfully and was not rolled back"
     else:

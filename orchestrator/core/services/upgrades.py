@@ -175,6 +175,6 @@ def missing_volume_snapshot_warnings(snapshot: Snapshot, old: types.Service, spe
         if not mount.read_only and not is_directory(mount.volume.spec, declared.spec):
             elsewhere.append(mount.source)
     if _has_volume_snapshots_off(spec):
-        yield f"{spec.name} gets a new version without a snapshot of its data, because it has the label {SNAPSHOT_LABEL}=false"
+        yield f"{spec.name} is upgraded without a snapshot of its data, because it has the label {SNAPSHOT_LABEL}=false"
     elif elsewhere:
-        yield f"{spec.name} gets a new version without a snapshot of {some_of(elsewhere)}; only local volumes get one"
+        yield f"{spec.name} is upgraded without a snapshot of {some_of(elsewhere)}; only local volumes get one"

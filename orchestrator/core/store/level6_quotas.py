@@ -47,7 +47,9 @@ def check_level6_quotas(before: Snapshot, after: Snapshot, changes: Iterable[Cha
             owns = name_matcher(prefixes_of(spec))
             used = sum((_quota_usage(after, each) for each in after.services if owns(each.spec.name)), Counter[str]())
             if any(used[field] > getattr(spec.quota, field) for field in grown):
-                raise FailedPrecondition(f"the services of team {spec.name} would exceed its quota; use less")
+                raise FailedPrecondition(
+                    f"the services of team {spec.name} would exceed its quota; lower their limits or replicas"
+                )
 
 
 def _is_automatic_rollback(old: types.Service | None, new: types.Service) -> bool:

@@ -35,7 +35,9 @@ from orchestrator.core.teams.images import (
 
 
 def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
-    """Which images a push to this source may run. The result covers all names, but only the digests in `digests`."""
+    """Which images a Git push to this source may run.
+
+    The result can check any image name. It can check a digest only if that is in `digests`; it forbids no other."""
     closed = default_image_access(snapshot) | dict.fromkeys(built_image_prefixes(snapshot), False)
     return _image_rights_of_push(
         snapshot, source, closed, _image_repositories_run_by_stack(snapshot, source.name), digests

@@ -31,7 +31,7 @@ def why_node_lacks_task_data(snapshot: Snapshot, task: Task, spec: TaskSpec, nod
         return Waiting(f"the original swarm may still use the file server mounted at {target}, and {ON_STANDBY}")
     directories = list(directories_pinning_task(snapshot, task))
     if apart := next((each for each in directories if each.data.node_id != node.id), None):
-        return status_for_slot_data(snapshot, apart.data, f"it cannot leave for {node_name(node)}")
+        return status_for_slot_data(snapshot, apart.data, f"it cannot move to {node_name(node)}")
     if taken := why_volume_is_taken(snapshot, task, node):
         return taken
     known = {each.name: each.node_id for each in volume_locations_of_slot(snapshot, task, spec)}

@@ -266,7 +266,7 @@ class ContentsConflict:
         if not self.rivals:
             successor = self.ours.successor
             since = show_time(seconds_of(successor.since), "")
-            taken = f"{successor.node_name} took it over at {since}"
+            taken = f"{successor.node_name} became its primary node at {since}"
             return f"on {self.node_name} is outdated: {taken}, so bring that node back if you can"
         others = " and ".join(f"{each} ({versions.compare(self.ours, each.contents).value})" for each in self.rivals)
         return f"on {self.node_name} lacks writes of {others}"

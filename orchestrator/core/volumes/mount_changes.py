@@ -39,7 +39,7 @@ def mount_change_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
     kept = {mount.source: mount.volume.spec for mount in volume_mounts(new.task)}
     for mount in volume_mounts(old.task):
         if (name := mount.source) in kept and differences(kept[name], mount.volume.spec):
-            yield f"the volume {name} gets other options, which nodes that have it cannot apply; choose another name"
+            yield f"the new options of the volume {name} do not apply on nodes that already have it; choose another name"
     for name in _volumes_losing_options(old, new):  # only a rollback gets here
         yield f"without its volume-opt, the volume {name} keeps its options on nodes that have it, and is empty on others"
 

@@ -69,8 +69,8 @@ def check_volumes_not_taken_over(snapshot: Snapshot, service: types.Service, res
         shared = {name for revision in earlier for name in written_volumes(revision.spec)}
         if name := min(regained & written_volumes(other.spec) - shared, default=""):
             raise FailedPrecondition(
-                f'service "{restored.name}" has handed the volume "{name}" over to service "{other.spec.name}"; '
-                "remove that service first, or roll back the whole stack"
+                f'service "{restored.name}" would write to the volume "{name}" again, which service "{other.spec.name}" '
+                "now writes to; remove that service first, or roll back the whole stack"
             )
 
 

@@ -90,7 +90,7 @@ def test_a_service_cannot_roll_back_to_a_volume_that_another_has_taken_over(worl
     world.update_service(world.service("web").id, lambda spec: spec.task.container.ClearField("mounts"))
     world.run(30)
     world.release_of(only(service("shop", "storage", "other", volume="uploads")), prune=False)
-    with pytest.raises(FailedPrecondition, match='handed the volume "shop_uploads" over to service "shop_storage"'):
+    with pytest.raises(FailedPrecondition, match='"shop_uploads" again, which service "shop_storage" now writes to'):
         world.roll_back(world.service("web").id)
 
 
@@ -238,7 +238,7 @@ def test_a_database_that_crashes_after_it_became_ready_goes_back_only_on_request
     world.run(120)
     assert world.service("db").spec.task.container.image == "db:2"
     assert follow_advice(world, "update-paused") == []
-    with pytest.raises(FailedPrecondition, match="has opened its data with the new version"):
+    with pytest.raises(FailedPrecondition, match="has run the new image on its data"):
         world.roll_back(world.service("db").id)
     world.release_of(forum("A", db="db:0"))
     assert world.service("db").spec.task.container.image == "db:2"
@@ -251,7 +251,7 @@ def test_a_requested_downgrade_warns_and_is_taken_back_if_it_breaks_the_database
     world.roll_back_stack()
     world.finish()
     asked, back = world.releases[-2:]
-    assert "shop_db returns to an earlier version (db:1)" in asked.warnings[0] and has_served(back)
+    assert "shop_db returns to an older image (db:1)" in asked.warnings[0] and has_served(back)
     assert (world.running("shop_db"), world.running("shop_web")) == ([("db:2", "")], [("good", "A")])
 
 

@@ -62,7 +62,11 @@ def restore_after_a_move(*, is_down: bool = False) -> None:
         world.crash("n3")
     world.restore(saved)
     said = waits(world)
-    assert "is outdated: n3 took it over" in said if is_down else "swarmctl volume promote --node n3 data" in said
+    assert (
+        "is outdated: n3 became its primary node" in said
+        if is_down
+        else "swarmctl volume promote --node n3 data" in said
+    )
     operator.recover()
     assert set(world.containers().values()) == {"n3"}
 

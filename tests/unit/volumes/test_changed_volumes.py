@@ -60,7 +60,7 @@ def test_the_node_refuses_other_options_until_the_volume_is_removed(
         ("source=data,target=/data", "--mount-rm /data", "db no longer gets the volume data at /data"),
         ("source=data,target=/data", "--mount-add source=date,target=/data", "db no longer gets the volume data at"),
         ("source=data,target=/data", "--env-add A=1", ""),
-        (f"{TMPFS}a", f"--mount-add {TMPFS}b", "nodes that have it cannot apply"),
+        (f"{TMPFS}a", f"--mount-add {TMPFS}b", "do not apply on nodes that already have it"),
     ],
 )
 def test_an_update_warns_as_a_deployment_does(swarm: Swarm, before: str, change: str, warning: str) -> None:

@@ -112,7 +112,7 @@ def test_the_secret_of_its_backups_stays() -> None:
 @pytest.mark.parametrize(
     ("line", "error"),
     [
-        ("create user-*", "would give its volumes nothing"),
+        ("create user-*", "sets neither copies nor backups"),
         ("create --copies 1 user/*", "is not a pattern"),
         ("create --copies 1 -o type=tmpfs -o device=tmpfs user-*", "cannot choose their driver or options"),
         ("create --backup-to /backups --backup-secret gone user-*", "gone"),

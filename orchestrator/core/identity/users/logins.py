@@ -205,7 +205,9 @@ def why_job_is_untrusted(snapshot: Snapshot, claims: Claims) -> str:
 
     Only administrators may see the result, because anybody can send a token."""
     if len(names := sorted(user.spec.name for user in _users_trusting_job(snapshot, claims))) > 1:
-        return f"several users trust it ({some_of(names)}); change their --job-claim so that each job matches only one"
+        return (
+            f"it matches several users ({some_of(names)}); change their --job-claim so that each job matches only one"
+        )
     issuer = claims.get("iss")
     specs = [user.spec for user in snapshot.table(kinds.USER) if issuer and user.spec.jobs.issuer == issuer]
     if not specs:

@@ -80,7 +80,7 @@ class Issuer:
         issuer = cls(url, await asyncio.to_thread(_tls_context, ca_pem), {})
         issuer.settings = await issuer.request(f"{url.rstrip('/')}/.well-known/openid-configuration")
         if (own := issuer.settings.get("issuer")) != url:
-            raise issuer.failure(f"calls itself {str(own)[:200]!r}, but the two URLs must be equal")
+            raise issuer.failure(f"reports its URL as {str(own)[:200]!r}, but the two must be equal")
         return issuer
 
     def endpoint(self, name: str) -> str:

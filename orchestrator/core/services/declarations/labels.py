@@ -40,7 +40,7 @@ def quorum_label_warnings(spec: ServiceSpec, known: ServiceSpec) -> Iterator[str
         elif partner := partner_of(spec.task):
             yield f'service "{name}" is a sidecar; put the label {QUORUM_LABEL} on service "{partner}" instead'
         elif is_autoscaled(spec):
-            yield f'service "{name}" autoscales, which may cost its quorum the majority; give it a fixed number of replicas'
+            yield f'service "{name}" autoscales, so its quorum may lose its majority; give it a fixed number of replicas'
         elif after == 1 and not quorum.is_in_stack:
             yield f'service "{name}" is the only member of its quorum: {QUORUM_LABEL} joins services only within a stack'
     elif 0 < after < before and not is_job(spec):

@@ -135,7 +135,7 @@ def test_a_providers_explanation_never_shows_the_secret(swarm: Swarm, register: 
     ("kind", "path", "warning"),
     [
         (Provider, "", ""),
-        (Provider, "/", "calls itself"),
+        (Provider, "/", "reports its URL as"),
         (Provider, "/x", "no such realm"),
         (providers.Authentik, "", "no keys"),
     ],

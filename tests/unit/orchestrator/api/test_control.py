@@ -341,7 +341,7 @@ async def test_a_service_keeps_its_name_and_mode(api: Api) -> None:
         await update(api, service, spec)
     spec = copy_of(service).spec
     getattr(spec.mode, "global").SetInParent()
-    with pytest.raises(InvalidArgument, match="is replicated and cannot change that"):
+    with pytest.raises(InvalidArgument, match="is replicated, and its mode cannot change"):
         await update(api, service, spec)
 
 

@@ -364,7 +364,7 @@ async def test_clients_see_the_count_of_autoscaling_and_set_its_minimum(client: 
         _, answer = await client.ask("POST", "/services/web/update", spec, version=str(read["Version"]["Index"]))
         (stored,) = served.api.snapshot.services
         assert (stored.spec.mode.replicated.replicas, stored.spec.autoscale.max_replicas) == (minimum, 9)
-    assert "3 is its minimum of replicas; it has 6 now" in answer["Warnings"][0]
+    assert "3 is its minimum number of replicas; it has 6 now" in answer["Warnings"][0]
 
 
 async def test_settings_without_effect_come_back(client: SwarmClient) -> None:

@@ -157,7 +157,7 @@ async def test_a_job_that_two_users_trust_is_neither_and_only_the_log_names_them
     ):
         logins.log_in_job(api.snapshot, JOB, api.ids() * 2, 0)
     assert logins.why_job_is_untrusted(api.snapshot, JOB).startswith(
-        "several users trust it (ann, ci); change their --job-claim"
+        "it matches several users (ann, ci); change their --job-claim"
     )
     wider.spec.disabled = True
     disabled = before.with_changes([Create(wider)])
