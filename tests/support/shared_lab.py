@@ -12,7 +12,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from swarm.v1 import control_pb2
+from swarm.v1 import control_pb2, image_catalog_pb2
 
 from orchestrator.core.raft import recovery
 from orchestrator.core.store import Snapshot, kinds, persistence
@@ -111,7 +111,7 @@ class SharedLab:
 
     def _remove_images(self, lab: TestLab, now: Snapshot) -> None:
         for name in _published(now) - self._images:
-            request = control_pb2.UnpublishImageRequest(name=name)
+            request = image_catalog_pb2.UnpublishImageRequest(name=name)
             lab.ask(lambda stub, request=request: stub.UnpublishImage(request))
         for host, names in _image_names(lab).items():
             if added := names - self._images:
