@@ -118,14 +118,16 @@ def nothing_named(name: str) -> NotFound:
     """The error of the commands that take all of these kinds."""
     return NotFound(
         f'there is no container, service, task or stack "{name}"; `swarmctl service ls` lists the services, '
-        "and `swarmctl ps --all-nodes` the standalone containers"
+        "`swarmctl stack ls` the stacks, and `swarmctl ps --all-nodes` the standalone containers"
     )
 
 
 def check_running(container: LocalContainer) -> None:
     """Raises FailedPrecondition unless the container runs."""
     if not is_up(container):
-        raise FailedPrecondition(f"container {container.name} does not run; `swarmctl start` starts it")
+        raise FailedPrecondition(
+            f"container {container.name} does not run; `swarmctl start {container.name}` starts it"
+        )
 
 
 class _Inside:

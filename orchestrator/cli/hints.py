@@ -63,7 +63,7 @@ FOR_SERVICES = {
     "export": _COPY,
     **_TAKE_SERVICES,
 }
-# For every other command, the user chooses one of the stack's services.
+# For every other command, the user chooses one of the stack's services. An example could be the database, and get pasted.
 FOR_STACKS = {
     "rm": Advice("stack rm {}", "removes the stack"),
     "inspect": Advice("stack services {}", "lists its services"),
@@ -150,8 +150,7 @@ def _choose_hint(program: str, command: str, name: str, error: SwarmError, servi
         return f"`{program} {advice.line.format(shlex.quote(subject))}` {advice.effect}"
 
     has_searched_swarm = command in _TAKE_SERVICES and not isinstance(error, NoSuchContainer)
-    running_first = sorted(services, key=lambda each: not each.running)  # they make the better example
-    stack_of = {each.service.spec.name: each.service.spec.labels.get(STACK_LABEL) for each in running_first}
+    stack_of = {each.service.spec.name: each.service.spec.labels.get(STACK_LABEL) for each in services}
     service = name if name in stack_of else name.partition(".")[0]  # `web.1` is a task of `web`
     if service in stack_of:
         return "" if has_searched_swarm else f"{service} is a service; {advise(FOR_SERVICES[command], service)}"
@@ -159,7 +158,7 @@ def _choose_hint(program: str, command: str, name: str, error: SwarmError, servi
         if command in FOR_STACKS:
             return "" if has_searched_swarm else f"{name} is a stack; {advise(FOR_STACKS[command], name)}"
         choice = some_of(sorted(members), MAX_LISTED)
-        return f"{name} is a stack; name one of its services ({choice}): {advise(FOR_SERVICES[command], members[0])}"
+        return f"{name} is a stack with the services {choice}; {advise(FOR_SERVICES[command], 'SERVICE')}"
     if full_names := sorted(service for service, stack in stack_of.items() if stack and service == f"{stack}_{name}"):
         choice = " or ".join(full_names[:MAX_LISTED])
         return f"the service's full name is {choice}; {advise(FOR_SERVICES[command], full_names[0])}"

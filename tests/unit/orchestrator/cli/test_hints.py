@@ -88,9 +88,9 @@ def test_the_hint_follows_the_error_and_keeps_its_exit_code(swarmctl: Run, group
         ("logs --node w1 shop_api", "logs shop_api"),
         ("rm shop", "stack rm shop"),
         ("diff shop", "stack diff shop"),
-        ("restart shop", "service restart shop_api"),
-        ("exec --node w1 shop ls web", "exec shop_api COMMAND"),
-        ("cp --node w1 - shop:/etc", "cp shop_api:PATH ."),
+        ("restart shop", "service restart SERVICE"),
+        ("exec --node w1 shop ls web", "exec SERVICE COMMAND"),
+        ("cp --node w1 - shop:/etc", "cp SERVICE:PATH ."),
     ],
 )
 def test_the_hint_names_the_right_command(swarmctl: Run, line: str, hinted: str) -> None:
@@ -100,7 +100,7 @@ def test_the_hint_names_the_right_command(swarmctl: Run, line: str, hinted: str)
 
 
 def test_a_stack_is_shown_with_its_services(swarmctl: Run) -> None:
-    assert "shop is a stack; name one of its services (shop_api, shop_migrate)" in swarmctl("stop", "shop").err
+    assert "shop is a stack with the services shop_api, shop_migrate;" in swarmctl("stop", "shop").err
 
 
 def test_each_command_that_takes_a_container_has_a_hint() -> None:
