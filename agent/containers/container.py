@@ -290,7 +290,7 @@ class Container:
 
         Like `release`, it works in any state, also after a crash, and can be repeated after an error."""
         await _all_of(self._runtime.delete(self.id), self._backends.networks[self.owner].detach(self.id))
-        self._backends.volumes.stop_writing(self.id)
+        self._backends.volumes.record_writes_ended(self.id)
         await self._backends.volumes.plugins.release_mounts(self.id)
         self._on(Event.CLEANED_UP)
         self.needs_clean_up = False

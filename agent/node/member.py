@@ -169,7 +169,7 @@ class JoinedNode:
             answers=lambda peer: answers(self._agent_address(peer), DEAD_PEER_TIMEOUT),
             report=self.session.describe,
             host_name=lambda: self._options.hostname,
-            is_leased=self._leases.has_lease,
+            is_leased=self._leases.was_ever_granted_lease,
         )
         self._discarder = AnonymousVolumeCleaner(self.volumes, parts.clock)
         self._volume_reporter = VolumeReporter(self.volumes, self.session.report_volumes)

@@ -141,7 +141,7 @@ class NodeVolumesService(NodeVolumesServicer):
 
     def _clone(self, request: node.CloneVolumesRequest, frozen: Frozen) -> AsyncGenerator[node.CloneVolumesResponse]:
         from agent.volumes.replication.cloning import clone
-        from agent.volumes.upgrades import keep_release_snapshot
+        from agent.volumes.upgrades import store_directory_as_release_snapshot
 
         if request.are_snapshots:
             for each in request.volumes:
@@ -149,7 +149,9 @@ class NodeVolumesService(NodeVolumesServicer):
                     each.source
                 ):
                     raise InvalidArgument(f"{each.name} is not the name of a snapshot of {each.source}")
-            return clone(self.volumes, request, frozen, self.clock, partial(keep_release_snapshot, self.volumes))
+            return clone(
+                self.volumes, request, frozen, self.clock, partial(store_directory_as_release_snapshot, self.volumes)
+            )
         for each in request.volumes:
             if not _checked(each.name).startswith(f"{request.stack}_") or _checked(each.source) == each.name:
                 raise InvalidArgument(f"{each.name} is not a new volume of the stack {request.stack[:80]}")

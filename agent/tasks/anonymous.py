@@ -133,7 +133,7 @@ class AnonymousVolumeScanner:
         """Makes `scan_repeatedly` scan the volumes again, because the `TaskFacts` have changed."""
         self._scan_requested.set()
 
-    def request_scan_after_write(self, target: str) -> bool:
+    def request_scan_and_check_if_watch_may_end(self, target: str) -> bool:
         """Makes `scan_repeatedly` scan the volumes again, because the task has written to the one at `target`.
 
         Returns True if further writes there cannot change the result, so that the caller may stop watching that volume."""

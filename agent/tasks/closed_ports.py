@@ -47,7 +47,7 @@ class ExpectedPorts:
         return ranked[:MAX_LISTENERS]
 
 
-def may_forward_ports(spec: types.ServiceSpec) -> bool:
+def may_serve_ports_without_socket(spec: types.ServiceSpec) -> bool:
     """Whether a task may serve a port with firewall rules in place of a socket, so that a closed port proves nothing."""
     added = (name.upper().removeprefix("CAP_") for name in spec.task.container.capabilities_add)
     return spec.task.container.privileged or any(name in _MAY_FORWARD for name in added)
@@ -67,7 +67,11 @@ def tasks_with_expected_ports(mirror: Mirror) -> Iterator[tuple[str, ExpectedPor
     Omits tasks that may serve a port with firewall rules in place of a socket."""
     for task in mirror.tasks.values():
         spec = mirror.spec_of(task)
-        if spec is not None and task.desired_state == types.TASK_STATE_RUNNING and not may_forward_ports(spec):
+        if (
+            spec is not None
+            and task.desired_state == types.TASK_STATE_RUNNING
+            and not may_serve_ports_without_socket(spec)
+        ):
             ports = expected_ports_of(task, mirror)
             if ports.routed or ports.published:
                 yield task.id, ports

@@ -70,7 +70,7 @@ class DataChangeTracker:
         status.snapshot_problem = self._snapshot_problem or status.snapshot_problem
         return status
 
-    def resume_after_agent_restart(self, spec: types.ServiceSpec | None, recorded: types.TaskStatus) -> None:
+    def restore_whether_task_may_have_run(self, spec: types.ServiceSpec | None, recorded: types.TaskStatus) -> None:
         """Finds out whether an earlier agent process may have started the task.
 
         The `recorded` status alone does not prove that the task never started, because a power cut may have lost a later

@@ -81,7 +81,7 @@ class TaskDataReporter:
         if worker.task.HasField("upgrade") and not is_final(worker.status.state):
             self._upgrade = DataChangeTracker(worker.task, worker.container, self._host.backends)
             if worker.status.state:
-                self._upgrade.resume_after_agent_restart(worker.spec, worker.status)
+                self._upgrade.restore_whether_task_may_have_run(worker.spec, worker.status)
 
     def handle_new_assignment(self, task: types.Task) -> None:
         """Rescans the anonymous volumes if the task becomes one of several replicas that start empty, or stops being one.
@@ -229,7 +229,7 @@ class TaskDataReporter:
             await self._resume_watching_writes()
         await self._writes.check_writes_at_exit()
         with suppress(OSError, SwarmError):  # the worker tries again, and removes nothing if that fails
-            await self.keep_anonymous_data()
+            await self.rename_written_anonymous_volumes()
 
     async def compare_and_restore_data(self) -> None:
         """Finds out whether a new version changed its data, and restores its snapshots if that is safe.
@@ -238,7 +238,7 @@ class TaskDataReporter:
         if self._upgrade is not None:
             await self._upgrade.compare_and_restore_data(self._worker.status)
 
-    async def keep_anonymous_data(self) -> None:
+    async def rename_written_anonymous_volumes(self) -> None:
         """Keeps the anonymous volumes to which the task has written.
 
         Call this before anything removes the volumes of the stopped task. Raises OSError, SwarmError."""

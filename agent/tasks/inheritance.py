@@ -70,7 +70,7 @@ def choose_anonymous_volumes(
 
     The `pre_start` steps and the restarts of a task get the same volumes. Blocks, because it reads files."""
     choice = AnonymousVolumeChoice()
-    inherited = _inherited_names_of_slot(task)
+    inherited = _inherited_lasting_names_by_target(task)
     for volume in anonymous_volumes_that_may_hold_data(task.id, volumes):
         target = normpath(volume.target)
         content = None if volume.options.no_copy else host_files.within(rootfs, volume.target)
@@ -104,10 +104,10 @@ def inherited_volumes_by_target(task: types.Task) -> dict[str, types.AnonymousVo
 
 def inherited_volume_names(task: types.Task, store: VolumeStore) -> list[str]:
     """The names of the inherited anonymous volumes that exist on this node, without those of the task's sidecars."""
-    return [name for name in _inherited_names_of_slot(task).values() if exists(store.path(name))]
+    return [name for name in _inherited_lasting_names_by_target(task).values() if exists(store.path(name))]
 
 
-def _inherited_names_of_slot(task: types.Task) -> dict[str, str]:
+def _inherited_lasting_names_by_target(task: types.Task) -> dict[str, str]:
     """The names of the inherited volumes, by target. Omits those that `reclaim_volumes_after_rollback` must rename first."""
     return {
         target: each.name for target, each in inherited_volumes_by_target(task).items() if belongs_to(task, each.name)

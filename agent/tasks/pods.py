@@ -41,7 +41,7 @@ def sidecar_problem(task: types.Task, sidecars: Iterable[TaskWithStatus]) -> str
     return ""
 
 
-def pods_to_keep(tasks: Iterable[TaskWithStatus]) -> set[str]:
+def pods_needing_shared_volumes(tasks: Iterable[TaskWithStatus]) -> set[str]:
     """The ids of the pods whose shared volumes must stay.
 
     A pod keeps them while it runs. It also keeps them if its last task exited without a request to stop, because that task

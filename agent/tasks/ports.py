@@ -17,7 +17,7 @@ from swarm.specs.containers.health import start_timeout
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 
-from agent.tasks.closed_ports import MAX_LISTENERS, ExpectedPorts, may_forward_ports
+from agent.tasks.closed_ports import MAX_LISTENERS, ExpectedPorts, may_serve_ports_without_socket
 
 SETTLED_AFTER = 10.0  # seconds without a change, after which a program has probably opened all its ports
 
@@ -32,7 +32,7 @@ def _should_check_ports(task: types.Task, spec: types.ServiceSpec) -> bool:
 
     It does not for a job, for a task without a network or a start timeout, and for one that may serve a port with firewall
     rules in place of a socket."""
-    return not (is_job(spec) or may_forward_ports(spec)) and bool(start_timeout(spec) and task.attachments)
+    return not (is_job(spec) or may_serve_ports_without_socket(spec)) and bool(start_timeout(spec) and task.attachments)
 
 
 @dataclass(frozen=True)

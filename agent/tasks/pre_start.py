@@ -63,7 +63,7 @@ def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) 
     return made
 
 
-async def wait_for_old_task(post: Callable[[Event], None], may_start: asyncio.Event) -> None:
+async def report_prepared_and_wait_for_old_task(post: Callable[[Event], None], may_start: asyncio.Event) -> None:
     """Reports the task as prepared, so that the managers stop the old task. Then waits until they let this one start."""
     if not may_start.is_set():
         post(PREPARED)
@@ -88,7 +88,7 @@ class PreStartSteps:
         for launch in (*steps, main):
             async with launch.hold_image():
                 pass
-        await wait_for_old_task(self.post, may_start)
+        await report_prepared_and_wait_for_old_task(self.post, may_start)
         for number, step in enumerate(steps, 1):
             step.masked_secrets = main.masked_secrets
             position = f"{number} of {len(steps)}"

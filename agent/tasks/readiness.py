@@ -81,14 +81,14 @@ class ReadinessWatcher:
             await self._report_ready(events.BecameReady(remark=remark), began)
         elif await self._wait_for_check(monitor, began):
             await self._report_ready(events.BecameReady(is_checked=True), began)
-            await self._watch_check_changes(monitor)
+            await self._watch_readiness_check(monitor)
 
     async def resume(self, monitor: HealthMonitor | None, *, was_opening: bool) -> None:
         """Continues to watch a task that became ready under an earlier agent process.
 
         `was_opening` says that the service's first deployment was still waiting for the task's ports."""
         if monitor is not None:
-            await self._watch_check_changes(monitor)
+            await self._watch_readiness_check(monitor)
         elif was_opening:
             await self._report_ready(events.BecameReady(), self.backends.clock.monotonic())
 
@@ -129,7 +129,7 @@ class ReadinessWatcher:
                 continue
             if awaited.may_run_despite_closed_port(listeners, now - changed_at, is_late=is_over):
                 return closed.describe_problem() if awaited.is_routed else "", True
-            if is_over and self._report_timeout(closed.describe_problem()):
+            if is_over and self._report_timeout_and_check_if_failed(closed.describe_problem()):
                 break
             if not is_over and now - began >= MAX_POLL:  # a quick start needs no explanation
                 self._post_if_changed(events.NotReady(self._append_time_limit(closed.describe_wait())))
@@ -152,7 +152,7 @@ class ReadinessWatcher:
                 self._post_if_changed(
                     events.NotReady(self._append_time_limit(f"waiting for its route check to pass: {problem}"))
                 )
-            elif self._report_timeout(problem):
+            elif self._report_timeout_and_check_if_failed(problem):
                 return False
             await self.backends.sleep(ROUTE_POLL)
         return True
@@ -164,11 +164,11 @@ class ReadinessWatcher:
                 self._post_if_changed(
                     events.NotReady(f"waiting for its readiness check to pass (last try: {result.summary})")
                 )
-            elif self._report_timeout(result.summary, may_stop=self.has_deadline):
+            elif self._report_timeout_and_check_if_failed(result.summary, may_stop=self.has_deadline):
                 return False
         return True
 
-    def _report_timeout(self, problem: str, *, may_stop: bool = True) -> bool:
+    def _report_timeout_and_check_if_failed(self, problem: str, *, may_stop: bool = True) -> bool:
         """Reports that the start timeout is over. Returns True if the task fails, and False if the wait continues."""
         if may_stop and not self.is_database_without_timeout:
             self._post_if_changed(events.NeverReady(self._timeout_message(problem)))
@@ -177,7 +177,7 @@ class ReadinessWatcher:
             self._post_if_changed(events.NotReady(problem, self._timeout_message(problem)))
         return False
 
-    async def _watch_check_changes(self, monitor: HealthMonitor) -> None:
+    async def _watch_readiness_check(self, monitor: HealthMonitor) -> None:
         """Runs the readiness check repeatedly, and reports each change between ready and not ready.
 
         Other results are not reported: a check's output may differ each time, and each status is a Raft entry."""

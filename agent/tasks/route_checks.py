@@ -64,7 +64,7 @@ def address_of_old_task(task: types.Task, revision_id: str, mirror: Mirror) -> s
     return min(serving, key=lambda each: (each.slot != task.slot, each.task_id)).address if serving else ""
 
 
-def _is_working_status(status: int) -> bool:
+def _is_response_below_500(status: int) -> bool:
     """Whether the HTTP status is below 500. A missing response (0) is a failure, because a proxy then sends a 5xx."""
     return 0 < status < 500
 
@@ -93,7 +93,7 @@ class RouteChecks:
         await self.query_old_tasks(checks)
         for position, check in enumerate(checks):
             old = self._old_statuses.get(position, 0)
-            if _is_working_status(old) and not _is_working_status(
+            if _is_response_below_500(old) and not _is_response_below_500(
                 new := await self.ask(address, check.port, check, NEW_TIMEOUT)
             ):
                 route = check.host + (check.path or "/")

@@ -31,7 +31,7 @@ from agent.tasks.closed_ports import ExpectedPorts, expected_ports_of
 from agent.tasks.host import TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import is_stop_desired
-from agent.tasks.pods import needs_healthy_partner, pods_to_keep
+from agent.tasks.pods import needs_healthy_partner, pods_needing_shared_volumes
 from agent.tasks.records import TaskRecord
 from agent.tasks.route_checks import address_of_old_task
 from agent.tasks.sidecars import Partner, least_used_partner
@@ -249,7 +249,7 @@ class TaskSupervisor:
                 log.info("removing what is left of the container and files of the ended task %s", task_id)
                 try:
                     if worker is not None:  # its final report may still be under way
-                        await worker.data.keep_anonymous_data()
+                        await worker.data.rename_written_anonymous_volumes()
                     await self._engine.remove_leftover(task_id, ContainerOwner.TASK)
                 except (SwarmError, OSError) as error:
                     log.warning(
@@ -266,12 +266,12 @@ class TaskSupervisor:
         def find_pods_to_keep() -> set[str]:
             known = (worker for worker in self.workers.values() if worker.is_assigned or not worker.machine.finished)
             held = [task for task in self._mirror.tasks.values() if task.id in self._postponed]
-            return pods_to_keep(
+            return pods_needing_shared_volumes(
                 [*((each.task, each.status) for each in known), *((task, task.status) for task in held)]
             )
 
         try:
-            await self._backends.volumes.remove_sidecar_volumes(find_pods_to_keep)
+            await self._backends.volumes.remove_unused_shared_pod_volumes(find_pods_to_keep)
         except (SwarmError, OSError) as error:
             log.warning(
                 "the volumes that an ended task shared with its sidecars cannot be removed, and stay for now: %s", error

@@ -50,7 +50,7 @@ from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop_desired
 from agent.tasks.one_off import AwaitedClient
 from agent.tasks.pods import PodReadiness, sidecar_problem
-from agent.tasks.pre_start import PREPARED, PreStartSteps, StepLaunch, step_spec, wait_for_old_task
+from agent.tasks.pre_start import PREPARED, PreStartSteps, StepLaunch, report_prepared_and_wait_for_old_task, step_spec
 from agent.tasks.project_files import watch_written_project_files
 from agent.tasks.records import TaskRecord, must_save_status_change, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
@@ -257,7 +257,7 @@ class TaskWorker:
     def _start_jobs_that_watch_container(self) -> None:
         """Starts the background jobs that watch the container from its start until its exit."""
         self._start_job(self._watch_exit, failures.lost_container_event)
-        self._start_job(self._watch_partner, failures.unhealthy_event)
+        self._start_job(self._stop_when_partner_exits, failures.unhealthy_event)
         self._start_job(self._stop_sequence.kill_after_short_grace, failures.lost_container_event)
         for job in (
             self._keep_reporting_open_ports,
@@ -347,7 +347,7 @@ class TaskWorker:
 
     async def _snapshot_and_wait_for_old_task(self, main: TaskLaunch, first: TaskLaunch) -> None:
         async def wait_until_task_may_start() -> None:
-            await wait_for_old_task(self._post, self._may_start)
+            await report_prepared_and_wait_for_old_task(self._post, self._may_start)
             await self._others.wait_for_old_writers(self.task)
             await self._wait_for_lease()
 
@@ -462,14 +462,14 @@ class TaskWorker:
 
         The removal is retried after any exception, because it must succeed before other tasks get this one's IP addresses."""
         if not is_final(self.status.state):  # otherwise the managers have freed its addresses already
-            await self._wait_for_sidecars()
+            await self._wait_for_sidecars_to_finish()
         await self.data.compare_and_restore_data()
         await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
         self._post(events.CleanedUp())
 
     async def _release_rootfs_and_volumes(self) -> None:
         try:
-            await self.data.keep_anonymous_data()
+            await self.data.rename_written_anonymous_volumes()
             await self.container.release()
         except (SwarmError, OSError) as error:
             log.warning(
@@ -517,7 +517,7 @@ class TaskWorker:
         if (partner := self._others.worker(self.task.partner_id)) is not None:
             partner.pod.post_if_changed()
 
-    async def _watch_partner(self) -> None:
+    async def _stop_when_partner_exits(self) -> None:
         """For a sidecar: waits until the container whose network it uses has exited, and then stops or fails the sidecar."""
         if self.spec is None or not (name := partner_of(self.spec.task)):
             return
@@ -531,7 +531,7 @@ class TaskWorker:
         else:
             self._post(events.BecameUnhealthy(f"it used the network of {name}, which has exited"))
 
-    async def _wait_for_sidecars(self) -> None:
+    async def _wait_for_sidecars_to_finish(self) -> None:
         """Waits a limited time until the task's sidecars have finished.
 
         So the sidecars keep their network while they stop, and a successor that starts after this task finds the whole

@@ -73,7 +73,7 @@ class TaskWriteWatcher:
     ) -> None:
         self._container, self._backends, self._anonymous, self._facts = container, backends, anonymous, facts
         stamp = backends.directories.etc(container.id, container.owner) / ".watched"
-        self._watch = WriteWatch(backends.mount_watcher, stamp, self._record_change)
+        self._watch = WriteWatch(backends.mount_watcher, stamp, self._record_change_and_check_if_watch_may_end)
         self._directories, self._volumes = set[str](), set[str]()
         self._without_data = set[str]()  # changed directories that are reported only for a database
         self._shared, self._named = set[str](), set[str]()
@@ -92,7 +92,7 @@ class TaskWriteWatcher:
     def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
         """Returns a copy of the status that lists the directories and named volumes to which the task has written."""
         status = deepcopy(status)
-        if self._has_database_only_directories() and self._facts().is_database:
+        if self._has_directories_to_report_if_database() and self._facts().is_database:
             self._directories |= self._without_data
             self._shared |= self._shared_without_data
         status.changed_directories[:] = sorted(self._directories)
@@ -171,10 +171,10 @@ class TaskWriteWatcher:
 
         Call this when the task's open ports change, because they may show that."""
         self._anonymous.request_scan()
-        if self._has_database_only_directories() and self._facts().is_database:
+        if self._has_directories_to_report_if_database() and self._facts().is_database:
             self._report_requested.set()
 
-    def _has_database_only_directories(self) -> bool:
+    def _has_directories_to_report_if_database(self) -> bool:
         """Whether there are directories to report if the task turns out to be a database."""
         return bool(self._without_data - self._directories or self._shared_without_data - self._shared)
 
@@ -242,7 +242,7 @@ class TaskWriteWatcher:
         paths = ExpectedPaths.of(self._backends.directories)
         return None if mount.is_volume or mount.name else await asyncio.to_thread(paths.first_use, Path(mount.source))
 
-    def _record_change(self, place: WatchedMount, is_data: bool) -> bool:
+    def _record_change_and_check_if_watch_may_end(self, place: WatchedMount, is_data: bool) -> bool:
         """Records that a file in the mount has changed. Returns whether the watch of that mount may end."""
         mounts = self._mounts[place]
         if named := {each.name for each in mounts} - {""}:
@@ -256,6 +256,6 @@ class TaskWriteWatcher:
             if not mount.is_volume:
                 self._directories.add(mount.source)
                 self._report_requested.set()
-            elif self._anonymous.request_scan_after_write(mount.target):
+            elif self._anonymous.request_scan_and_check_if_watch_may_end(mount.target):
                 self._volumes.add(mount.target)
         return all(each.target in self._volumes for each in mounts if each.is_volume)

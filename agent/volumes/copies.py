@@ -189,7 +189,7 @@ class CopyStore:
         incoming = self._directory / start.volume / "incoming"
         before = read_metadata(incoming / _ABOUT)
         # Also if a pass stopped while it linked the files or removed an older copy.
-        if before is None or before.HasField("contents_at") or not await self._resume_incoming(start.volume):
+        if before is None or before.HasField("contents_at") or not await self._try_to_resume_incoming(start.volume):
             await _remove_copy(incoming)
             self._unverified.discard(start.volume)
             if (self.metadata(start.volume) or VolumeMetadata()).moment != self.spare_files(start.volume).moment:
@@ -207,7 +207,7 @@ class CopyStore:
             raise disk_error(error, incoming.parent) from error
         return incoming / _CONTENT
 
-    async def _resume_incoming(self, volume: str) -> bool:
+    async def _try_to_resume_incoming(self, volume: str) -> bool:
         """Prepares the files of an unfinished incoming copy for another rsync pass. Returns False if they cannot be
         used."""
         if volume in self._trusted and volume not in self._interrupted:
@@ -221,7 +221,7 @@ class CopyStore:
                     asyncio.to_thread(unfinished.mark_unverified, incoming, self.complete_directory(volume))
                 )
                 self._trusted.add(volume)
-            await unfinished.keep_partial_files(incoming)
+            await unfinished.rename_partial_files_for_reuse(incoming)
         except (OSError, SwarmError) as error:
             log.warning(
                 "the interrupted copy of the volume %s cannot be resumed, so it starts from the beginning: %s",
@@ -282,7 +282,9 @@ class CopyStore:
             with new.open("wb") as listing:
                 async for chunk in chunks:
                     listing.write(file_lists.decompress_chunk(chunk))
-            await file_lists.apply_new_list(new, place / "versions", [incoming / _CONTENT, complete])
+            await file_lists.mark_changed_files_and_replace_list(
+                new, place / "versions", [incoming / _CONTENT, complete]
+            )
         except (OSError, CommandFailed) as error:
             await self.writable_bytes(volume)  # raises a clear error if the cause is a full disk
             raise disk_error(error, place) from error

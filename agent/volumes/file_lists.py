@@ -124,7 +124,7 @@ def decompress_chunk(chunk: bytes) -> bytes:
         ) from error
 
 
-async def apply_new_list(new: Path, last: Path, trees: Sequence[Path]) -> None:
+async def mark_changed_files_and_replace_list(new: Path, last: Path, trees: Sequence[Path]) -> None:
     """Compares the file list `new` with the list `last`, and then replaces `last` with it. Raises OSError or
     SwarmError.
 

@@ -107,7 +107,7 @@ class VolumeInventory(VolumeUses):
             return self.is_directory(name) and (is_empty(path) or (bool(subpath) and has_nothing_at(path, subpath)))
         return False
 
-    def volumes_with_differing_files(self, name: str) -> list[str]:
+    def volumes_saved_before_repair(self, name: str) -> list[str]:
         """The names of the volumes `NAME.before-TIME` that hold files which were saved before a damaged copy was
         repaired.
 

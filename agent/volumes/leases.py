@@ -119,7 +119,7 @@ class Leases:
         if sent is None:
             return False
         self._asked = {number: at for number, at in self._asked.items() if number > response.request}
-        has_first = not all(map(self.has_lease, response.volume_ids))
+        has_first = not all(map(self.was_ever_granted_lease, response.volume_ids))
         granted = {*response.volume_ids, *response.task_ids}
         self._leased_tasks.update(response.task_ids)
         for id_ in granted:
@@ -130,7 +130,7 @@ class Leases:
             self._on_first()
         return any(self._until.get(id_, 0.0) > self._now() for id_ in self._needed_lease_ids() - granted)
 
-    def has_lease(self, volume_id: str) -> bool:
+    def was_ever_granted_lease(self, volume_id: str) -> bool:
         """Whether this node has got a lease for the volume, even one that has expired since. If so, the managers can
         rely on this node to kill the volume's containers when the lease expires."""
         return volume_id in self._until

@@ -104,7 +104,7 @@ def join(parent: bytes, name: bytes) -> bytes:
     return parent + b"/" + name if parent else name
 
 
-def is_inside(path: bytes) -> bool:
+def is_path_inside_tree(path: bytes) -> bool:
     """Whether a path from another node names something below the root of a tree."""
     return not {b"", b".", b".."} & set(path.split(b"/")) and b"\0" not in path
 

@@ -277,7 +277,7 @@ class VolumeStore(VolumeInventory):
         release_subpaths(self.subpaths(container_id))  # an earlier agent process may have been killed meanwhile
         await self.plugins.release_mounts(container_id)
         used = await asyncio.to_thread(self.used_by, container_id)
-        self.stop_using(container_id)
+        self.record_uses_ended(container_id)
         for name in used:
             async with self._lock(name):
                 if not self.is_standalone(container_id):
@@ -301,7 +301,7 @@ class VolumeStore(VolumeInventory):
             each for each in names if each.startswith(f"anonymous.{container_id}.") and f".{SHARED_PREFIX}" not in each
         ]
 
-    async def remove_sidecar_volumes(self, lasting: Callable[[], Container[str]]) -> None:
+    async def remove_unused_shared_pod_volumes(self, lasting: Callable[[], Container[str]]) -> None:
         """Removes the unused anonymous volumes that a task shared with its sidecars.
 
         `lasting` returns the ids of the pods (a task with its sidecars) whose volumes must stay."""

@@ -28,7 +28,7 @@ PIECE_BYTES = 1 << 20
 _TEMPORARY = re.compile(r"\.(.+)\.[A-Za-z0-9]{6}", re.DOTALL)  # rsync's name for the file that it writes
 
 
-async def keep_partial_files(incoming: Path) -> None:
+async def rename_partial_files_for_reuse(incoming: Path) -> None:
     """Renames each partial file of an interrupted rsync to its final name, so that the next rsync reuses its blocks.
 
     Raises OSError and SwarmError."""

@@ -111,7 +111,7 @@ async def take_application_snapshots(
             )
 
 
-async def keep_release_snapshot(store: VolumeStore, volume: str, name: str, content: Path) -> None:
+async def store_directory_as_release_snapshot(store: VolumeStore, volume: str, name: str, content: Path) -> None:
     """Turns the directory `content` into `name`, the snapshot of `volume` from before a one-way release.
 
     It replaces a snapshot of that name from an earlier attempt. Raises OSError, SwarmError."""

@@ -37,15 +37,15 @@ class VolumeUses:
                 if file == _USED and self.is_standalone(container_id):  # or a prune after a power cut takes the volume
                     durable.sync(path, path.parent)
 
-    def stop_writing(self, container_id: str) -> None:
+    def record_writes_ended(self, container_id: str) -> None:
         """Notes that a standalone container has exited, and writes to no volume any more."""
         self._list_file(container_id, _WRITES).unlink(missing_ok=True)
 
-    def stop_using(self, container_id: str) -> None:
+    def record_uses_ended(self, container_id: str) -> None:
         """Records that the container uses no volume any more."""
         self._list_file(container_id, _USED).unlink(missing_ok=True)
         self._invalidate_cache(container_id)
-        self.stop_writing(container_id)
+        self.record_writes_ended(container_id)
 
     def used_by(self, container_id: str) -> set[str]:
         """The names of the volumes that the container uses."""

@@ -36,7 +36,7 @@ from orchestrator.api.volumes.on_nodes import NodeVolumes
 from orchestrator.core.consensus import Consensus
 from orchestrator.core.services.gate import check_transaction
 from orchestrator.core.store import Change, Snapshot, Store, StoreObject, Transactions
-from orchestrator.core.store.threads import run_lookup, run_scan
+from orchestrator.core.store.threads import run_lookup_in_thread_if_large, run_scan_in_thread_if_large
 from orchestrator.core.teams.visibility import visible_snapshot
 from orchestrator.features.delivery.releases.runner import ReleaseRunner
 
@@ -111,7 +111,7 @@ class Calls(ControlServicer):
         If the request accepts a stale response, `show` gets the snapshot of this manager's replica. It has only
         the objects that the caller sees. `of_one`: it looks at one object and its tasks."""
         caller = current_peer()
-        run = run_lookup if of_one and not is_team_member(caller) else run_scan
+        run = run_lookup_in_thread_if_large if of_one and not is_team_member(caller) else run_scan_in_thread_if_large
 
         def scan(snapshot: Snapshot) -> ShownT:
             return show(visible_snapshot(snapshot, caller))

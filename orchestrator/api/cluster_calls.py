@@ -31,7 +31,7 @@ from orchestrator.core.identity.certificates import (
     record_certificate,
     revoke_certificates,
 )
-from orchestrator.core.identity.membership import manager_addresses, require_cluster, split_advertised
+from orchestrator.core.identity.membership import manager_addresses, require_cluster, split_advertised_address
 from orchestrator.core.identity.named_proxies import check_host_name_is_unambiguous, resolve_proxy_host_names
 from orchestrator.core.identity.signing import new_authority, sign
 from orchestrator.core.images import catalog
@@ -220,7 +220,9 @@ class ClusterCalls(Calls):
         if request.images:
             async for data in archive.chunks():
                 yield control_pb2.SnapshotChunk(images=data)
-        if names := sorted({catalog.name_in_use(snapshot, image) for image in saving.used_images(snapshot)}):
+        if names := sorted(
+            {catalog.name_used_by_revision_or_release(snapshot, image) for image in saving.used_images(snapshot)}
+        ):
             yield control_pb2.SnapshotChunk(own_images=names, left_out=archive.left_out)
 
 
@@ -231,7 +233,8 @@ def _tokens(snapshot: Snapshot, enrolment_port: int) -> control_pb2.GetJoinToken
         worker=join_token(ca_pem, cluster.join_secrets.worker),
         manager=join_token(ca_pem, cluster.join_secrets.manager),
         addresses=[
-            join_address(split_advertised(address)[0], enrolment_port) for address in manager_addresses(snapshot)
+            join_address(split_advertised_address(address)[0], enrolment_port)
+            for address in manager_addresses(snapshot)
         ],
         firewall=cluster.spec.firewall,
     )

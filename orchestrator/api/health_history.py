@@ -22,7 +22,7 @@ from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.collector import acyclic
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 
 log = logging.getLogger(__name__)
 
@@ -101,7 +101,7 @@ class HealthHistory:
         snapshot, watch = store.watch()
         with watch:
             while True:
-                self._note(await run_scan(snapshot, _health_of), clock.wall())
+                self._note(await run_scan_in_thread_if_large(snapshot, _health_of), clock.wall())
                 await asyncio.sleep(SAMPLE_INTERVAL)
                 snapshot = (await watch.next()).snapshot
 

@@ -21,7 +21,7 @@ from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.controllers.stall_reason import task_stall_reason
-from orchestrator.core.queries.closed_ports import update_shown_route_problem
+from orchestrator.core.queries.closed_ports import append_or_clear_route_problem
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended, is_live, is_wanted
@@ -160,7 +160,7 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
     is_kept = _kept_tasks(snapshot, now)
     for task in shown:  # the constructor would serialize and parse each one
         (copy := page.tasks.add()).CopyFrom(task)
-        update_shown_route_problem(snapshot.services.get(task.service_id), copy)
+        append_or_clear_route_problem(snapshot.services.get(task.service_id), copy)
         names_of(snapshot, task, now, page.names.add()).is_kept = is_kept(task)
     if request.with_related:
         related.attach(page, related.of_tasks(snapshot, shown))

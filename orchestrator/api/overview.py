@@ -40,11 +40,11 @@ from orchestrator.api.usage_history import read_node_usage, read_usage
 from orchestrator.core.consensus import Consensus, Member
 from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.identity.monitoring import set_monitoring, token_for_task_metrics
+from orchestrator.core.identity.monitoring import changes_setting_monitoring, token_for_task_metrics
 from orchestrator.core.queries.lookup import find, find_node, find_service
 from orchestrator.core.services.quotas import team_usage
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.teams.visibility import VisibilityFilter, visible_service_ids, visible_snapshot
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.leaderless import missing_tasks
@@ -110,8 +110,8 @@ class OverviewService(OverviewServicer):
             observed = replace(observed, answers=await ask_what_runs(snapshot, self.agent_channel))
         now = self.clock.wall()
         read = partial(status_of, observed=observed, now=now, caller=current_peer(), reference=request.reference)
-        status = await run_scan(snapshot, read)
-        self.observer.dates.fill_in(status.findings, now)
+        status = await run_scan_in_thread_if_large(snapshot, read)
+        self.observer.dates.fill_in_missing_dates(status.findings, now)
         return status
 
     async def GetForecast(
@@ -126,9 +126,15 @@ class OverviewService(OverviewServicer):
         snapshot = await self._read()
         node, consensus, now = find_node(snapshot, request.reference), self.consensus.status(), self.clock.wall()
         if request.only_data:
-            return overview_pb2.Maintenance(only_here=await run_scan(snapshot, partial(only_here, node=node)))
-        found = await run_scan(snapshot, lambda state: maintenance_status_of(state, node, consensus, now))
-        found.losses.extend(await run_scan(snapshot, lambda state: list(removal_warnings(state, node))))
+            return overview_pb2.Maintenance(
+                only_here=await run_scan_in_thread_if_large(snapshot, partial(only_here, node=node))
+            )
+        found = await run_scan_in_thread_if_large(
+            snapshot, lambda state: maintenance_status_of(state, node, consensus, now)
+        )
+        found.losses.extend(
+            await run_scan_in_thread_if_large(snapshot, lambda state: list(removal_warnings(state, node)))
+        )
         return found
 
     async def GetTraffic(self, request: traffic_pb2.TrafficRequest, context: Context) -> traffic_pb2.Traffic:
@@ -155,7 +161,7 @@ class OverviewService(OverviewServicer):
         seen = visible_snapshot(await self._read(), current_peer())
         named = [find(seen, kinds.TEAM, reference) for reference in request.references]
         teams = named or sorted(seen.teams, key=lambda team: team.spec.name)
-        usages = await run_scan(seen, lambda state: [team_usage(state, team.spec) for team in teams])
+        usages = await run_scan_in_thread_if_large(seen, lambda state: [team_usage(state, team.spec) for team in teams])
         return teams_pb2.ListTeamUsageResponse(teams=usages)
 
     async def GetDashboard(
@@ -169,7 +175,9 @@ class OverviewService(OverviewServicer):
         self, request: monitoring_pb2.SetMonitoringRequest, context: Context
     ) -> monitoring_pb2.SetMonitoringResponse:
         await self._read()
-        await self.transactions.update(partial(set_monitoring, enabled=request.enabled, now=self.clock.wall()))
+        await self.transactions.update(
+            partial(changes_setting_monitoring, enabled=request.enabled, now=self.clock.wall())
+        )
         keys = require_cluster(self.store.snapshot()).monitoring
         token = token_for_task_metrics(keys) if request.scrapes_tasks else keys.token
         return monitoring_pb2.SetMonitoringResponse(token=token, certificate_pem=keys.certificate_pem)

@@ -12,7 +12,7 @@ from orchestrator.api.listing import fitting
 from orchestrator.core.controllers.own_progress import measure_own_change
 from orchestrator.core.controllers.progress import RolloutProgress, TaskCounter, measure_canary, measure_rollout
 from orchestrator.core.controllers.user_waits import find_task_awaiting_user
-from orchestrator.core.queries.closed_ports import update_shown_route_problem
+from orchestrator.core.queries.closed_ports import append_or_clear_route_problem
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.services.edits import change_of_command, change_of_release
 from orchestrator.core.store import Snapshot
@@ -82,7 +82,7 @@ def shown_progress(
         watching=None if progress.stable_in is None else duration(progress.stable_in),
     )
     for task in shown.tasks:
-        update_shown_route_problem(service, task)
+        append_or_clear_route_problem(service, task)
     for task in islice(filter(remedy_of, shown.tasks), MAX_ADVISED):
         task.status.message = status_message_with_advice(snapshot, task)
     return shown

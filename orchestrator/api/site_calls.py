@@ -103,7 +103,7 @@ class SiteCalls(Calls):
         written = await self._write(
             SiteCertificate,
             request.request_id,
-            lambda snapshot: orders.renew_now(snapshot, request.domain, self.clock.wall()),
+            lambda snapshot: orders.changes_to_renew_now(snapshot, request.domain, self.clock.wall()),
         )
         certificate: SiteCertificate = without_hidden_fields(require_written(written))
         return certificate

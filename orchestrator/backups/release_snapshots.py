@@ -23,7 +23,7 @@ from orchestrator.core.objects.snapshots import are_volume_snapshots_due, plan_v
 from orchestrator.core.store import Snapshot, copy_of, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.features.delivery.clones.keeping import CloneAgentCalls
 from orchestrator.features.delivery.releases.history import Commits, changes_to_save, end_release
 from orchestrator.features.delivery.releases.runner import ReleaseRunner
@@ -57,7 +57,9 @@ class ReleaseSnapshots:
     async def _take(self, release: Release) -> tuple[list[str], list[str]]:
         """Returns lines for the release, and warnings."""
         snapshot = self.runner.store.snapshot()
-        requests, warnings = await run_scan(snapshot, partial(plan_volume_snapshots, release=release))
+        requests, warnings = await run_scan_in_thread_if_large(
+            snapshot, partial(plan_volume_snapshots, release=release)
+        )
         if not requests:
             return ["  No local volume has data"], warnings
         barrier = asyncio.Barrier(len(requests))

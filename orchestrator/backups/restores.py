@@ -28,12 +28,12 @@ from orchestrator.api.calls import CONFLICTS
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.api.restores import steps
 from orchestrator.api.restores.trial import try_restore
-from orchestrator.core.objects.backups import volume_with_backups
+from orchestrator.core.objects.backups import find_volume_with_backup_plan
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.queries.restores import is_restore_running
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.volumes.backups.schedule import repository_for_next_backup
 from orchestrator.features.delivery.releases.history import Commits
 from orchestrator.features.delivery.releases.runner import ReleaseRunner
@@ -119,7 +119,9 @@ class _Restore:
         snapshot = self.runner.store.snapshot()
         node = find_node(snapshot, steps.node_for(snapshot, entry))
         start = VolumeTransfer.Start(name=entry.name, restore=True, staged=True, backup_id=entry.backup_id)
-        start.repository.CopyFrom(repository_for_next_backup(snapshot, volume_with_backups(snapshot, entry.name)))
+        start.repository.CopyFrom(
+            repository_for_next_backup(snapshot, find_volume_with_backup_plan(snapshot, entry.name))
+        )
 
         async def answer(response: VolumeTransfer) -> VolumeTransfer | None:
             if not response.ready:
@@ -146,7 +148,7 @@ class _Restore:
 
     async def _decided[T](self, decide: Callable[[Snapshot, Stack], T]) -> T:
         stack = self._stack()
-        return await run_scan(self.runner.store.snapshot(), lambda snapshot: decide(snapshot, stack))
+        return await run_scan_in_thread_if_large(self.runner.store.snapshot(), lambda snapshot: decide(snapshot, stack))
 
     async def _write(self, decide: Callable[[Snapshot, Stack], Commits]) -> None:
         async def attempt() -> None:

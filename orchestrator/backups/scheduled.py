@@ -42,7 +42,7 @@ from orchestrator.core.volumes.backups.schedule import (
     why_backup_cannot_start,
 )
 from orchestrator.core.volumes.backups.sets import DueBackupSet, backup_groups, due_backup_sets
-from orchestrator.core.volumes.backups.spared import record_backup
+from orchestrator.core.volumes.backups.spared import record_backup_for_verification
 from orchestrator.core.volumes.contents import has_unknown_backups, node_yet_to_report_volumes, nodes_never_given_volume
 
 log = logging.getLogger(__name__)
@@ -70,7 +70,7 @@ class ScheduledBackups:
 
     def _due_jobs(self) -> Iterator[BackupJob]:
         snapshot, now = self.store.snapshot(), self.clock.wall()
-        if snapshot.nodes.ids_in(NODE_STATE_READY) and node_yet_to_report_volumes(snapshot) is None:
+        if snapshot.nodes.ids_in_state(NODE_STATE_READY) and node_yet_to_report_volumes(snapshot) is None:
             for volume in snapshot.table(kinds.VOLUME):
                 if has_unknown_backups(snapshot, volume):
                     yield BackupJob([volume.id], partial(self._check, snapshot, volume))
@@ -105,7 +105,7 @@ class ScheduledBackups:
                 self._record_attempt(status, snapshot, volume, latest[volume.spec.name], str(outcome.error or ""))
                 if outcome.backup is not None:
                     status.node_id, status.node_name = volume.home.node_id, snapshot.nodes.name_of(volume.home.node_id)
-                    record_backup(status, verification_interval(newest.cluster), self.clock.wall())
+                    record_backup_for_verification(status, verification_interval(newest.cluster), self.clock.wall())
                 yield Update(changed)
             if (
                 any(each is not None for each in latest.values())
@@ -137,7 +137,7 @@ class ScheduledBackups:
             status.incomplete = status.incomplete + 1 if missing else 0
             if made is not None and not missing:
                 status.complete_at.CopyFrom(made.contents_at)
-                record_backup(status, verification_interval(newest.cluster), self.clock.wall())
+                record_backup_for_verification(status, verification_interval(newest.cluster), self.clock.wall())
             return [Update(changed)]
 
         await self._record(cluster, record)

@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import BackupSet, Node, Volume
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.volumes.backups.dates import next_backup_timestamp
 from orchestrator.core.volumes.backups.schedule import repository_for_next_backup
 from orchestrator.core.volumes.backups.sets import DueBackupSet
@@ -92,7 +92,9 @@ class BackupSets:
             async with labelling:  # no node freezes before the label is there
                 if not label.HasField("at"):
                     label.CopyFrom(
-                        await run_scan(self.store.snapshot(), partial(_label, due=due, now=self.clock.wall()))
+                        await run_scan_in_thread_if_large(
+                            self.store.snapshot(), partial(_label, due=due, now=self.clock.wall())
+                        )
                     )
             return BackUpTogetherRequest(set=label)
 

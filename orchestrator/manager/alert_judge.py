@@ -21,7 +21,7 @@ from orchestrator.core.controllers.alert_judging import (
     AlertHistory,
     change_started_at,
     judge_by_alerts,
-    sampled_new_tasks,
+    new_tasks_to_scrape,
     with_alert_verdict,
 )
 from orchestrator.core.queries.expressions import promql_scope_of
@@ -85,7 +85,7 @@ class AlertJudge:
         try:
             evaluator = Evaluator(self.find_prometheus(snapshot), promql_scope_of(snapshot, service))
             evidence = [await _read_evidence(evaluator, each, change_started_at(service), now) for each in conditions]
-            task_ids = [task.id for task in sampled_new_tasks(snapshot, service)]
+            task_ids = [task.id for task in new_tasks_to_scrape(snapshot, service)]
             longest = max(each.duration for each in conditions)
             scraped = await evaluator.read_second_scrapes(task_ids, longest, now) if task_ids else {}
         except SwarmError:

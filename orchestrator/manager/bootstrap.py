@@ -22,7 +22,7 @@ from swarm.network.addresses import join_address
 from swarm.v1 import store_pb2, types_pb2
 
 from orchestrator.core.identity.authority import RootAuthority
-from orchestrator.core.identity.membership import bootstrap_objects
+from orchestrator.core.identity.membership import bootstrap_changes
 from orchestrator.core.store import Change, Store, Transactions
 from orchestrator.core.store.changes import from_action, to_action
 from orchestrator.manager.migration.settings import add_defaults
@@ -50,7 +50,7 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
     spec = with_defaults(_read_spec(options.spec))
     cluster_id, node_id = ids(), ids()
     authority = RootAuthority.create(cluster_id, clock.wall())
-    changes = bootstrap_objects(
+    changes = bootstrap_changes(
         spec,
         cluster_id=cluster_id,
         authority=authority,
@@ -63,7 +63,7 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
         host_networks=options.host_networks,
     )
     keys = new_key_and_request(options.hostname)
-    chain = authority.issue_node(keys.csr_pem, node_id, types_pb2.NODE_ROLE_MANAGER, now=clock.wall())
+    chain = authority.issue_node_certificate(keys.csr_pem, node_id, types_pb2.NODE_ROLE_MANAGER, now=clock.wall())
     durable.make_directory(paths.manager, 0o700)
     write_bootstrap(paths.bootstrap, changes)
     paths.certificates.write(keys.key_pem, chain, authority.certificate_pem)

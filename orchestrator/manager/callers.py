@@ -3,9 +3,9 @@
 from swarm.basics.clock import Clock
 from swarm.identity.peers import Peer, check_authority, check_not_revoked
 
-from orchestrator.core.identity.certificates import UnlistedCertificates
+from orchestrator.core.identity.certificates import UnlistedCertificateRecorder
 from orchestrator.core.identity.revocation import check_not_removed_by_recovery, is_demoted, is_revoked
-from orchestrator.core.identity.users.rights import check_rights_are_current
+from orchestrator.core.identity.users.rights import refuse_user_if_manager_is_stale
 from orchestrator.core.raft import RaftNode
 from orchestrator.core.store import Store
 
@@ -13,14 +13,14 @@ from orchestrator.core.store import Store
 class CallerChecks:
     """Judges callers by this manager's replica of the state, which may be behind."""
 
-    def __init__(self, store: Store, consensus: RaftNode, unlisted: UnlistedCertificates, clock: Clock) -> None:
+    def __init__(self, store: Store, consensus: RaftNode, unlisted: UnlistedCertificateRecorder, clock: Clock) -> None:
         self._store, self._consensus, self._unlisted, self._clock = store, consensus, unlisted, clock
         self._last_informed = 0.0
 
     def is_revoked(self, peer: Peer) -> bool:
         """Whether the peer is refused. Raises HistoryCut or Unauthenticated if there is a more specific reason."""
         snapshot, now = self._store.snapshot(), self._informed_until()
-        check_rights_are_current(peer, 0.0 if self._consensus.is_current() else self._clock.wall() - now)
+        refuse_user_if_manager_is_stale(peer, 0.0 if self._consensus.is_current() else self._clock.wall() - now)
         check_not_revoked(snapshot.cluster, peer)
         self._unlisted.notice(peer)
         check_authority(snapshot.cluster, peer, now)

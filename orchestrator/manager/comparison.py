@@ -21,7 +21,7 @@ from orchestrator.core.consensus import Consensus, Member
 from orchestrator.core.store import Store
 from orchestrator.core.store.hashes import METHOD, Difference, differing_kinds, hashes_by_kind
 from orchestrator.core.store.store import MAX_RECORDED
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.features.findings.finding import ManagerStateComparison
 
 log = logging.getLogger(__name__)
@@ -49,7 +49,11 @@ class ManagerStateService(ManagerStateServicer):
     async def Hash(self, request: HashStateRequest, context: Any) -> StateHashes:
         for _ in range(round(TIMEOUT / 2 / CATCH_UP_POLL)):
             if (snapshot := self._store.snapshot()).index >= request.min_index:
-                return StateHashes(method=METHOD, index=snapshot.index, hashes=await run_scan(snapshot, hashes_by_kind))
+                return StateHashes(
+                    method=METHOD,
+                    index=snapshot.index,
+                    hashes=await run_scan_in_thread_if_large(snapshot, hashes_by_kind),
+                )
             await asyncio.sleep(CATCH_UP_POLL)
         raise Unavailable("it lags behind the leader")
 
@@ -113,4 +117,4 @@ class StateComparer:
             own = [each for each in states if each.index <= theirs.index][-1]
             if len(states) == MAX_RECORDED and states[-1].index < theirs.index:
                 raise Unavailable("the swarm changes too fast")
-        return differing_kinds(await run_scan(own, hashes_by_kind), theirs.hashes)
+        return differing_kinds(await run_scan_in_thread_if_large(own, hashes_by_kind), theirs.hashes)

@@ -41,7 +41,7 @@ from orchestrator.core.consensus import Member
 from orchestrator.core.identity import unlock_key
 from orchestrator.core.identity.authority import RootAuthority
 from orchestrator.core.identity.joins import check_data_path_address
-from orchestrator.core.identity.membership import new_node, require_cluster, split_advertised
+from orchestrator.core.identity.membership import new_node, require_cluster, split_advertised_address
 from orchestrator.core.identity.revocation import revoke_node
 from orchestrator.core.identity.users import credentials
 from orchestrator.core.queries.standby import is_on_standby
@@ -236,7 +236,7 @@ def _new_identity(options: OfflineOptions, cluster: types.Cluster, clock: Clock,
     """Creates a key, and a certificate from the snapshot's CA."""
     authority, node_id = RootAuthority.from_cluster(cluster), ids()
     keys = new_key_and_request(options.hostname)
-    chain = authority.issue_node(keys.csr_pem, node_id, types.NODE_ROLE_MANAGER, now=clock.wall())
+    chain = authority.issue_node_certificate(keys.csr_pem, node_id, types.NODE_ROLE_MANAGER, now=clock.wall())
     options.paths.certificates.write(keys.key_pem, chain, authority.certificate_pem)
     return Member(node_id, join_address(options.advertise, options.cluster_port))
 
@@ -334,7 +334,7 @@ def _own_node(snapshot: Snapshot, cluster: types.Cluster, cut: Cut) -> Iterable[
     changed = copy_of(own)
     changed.role = changed.spec.desired_role = types.NODE_ROLE_MANAGER
     changed.manager.address = cut.address
-    changed.description.address = split_advertised(cut.address)[0]
+    changed.description.address = split_advertised_address(cut.address)[0]
     return [Update(changed)] if changed != own else []
 
 

@@ -77,9 +77,9 @@ from orchestrator.core.consensus import Leadership, Member
 from orchestrator.core.controllers.loop import BARRIER_TIMEOUT, ControlLoop
 from orchestrator.core.dispatcher.reads.service import SessionReads
 from orchestrator.core.dispatcher.service import DispatcherService
-from orchestrator.core.identity.certificates import UnlistedCertificates
+from orchestrator.core.identity.certificates import UnlistedCertificateRecorder
 from orchestrator.core.identity.enrolment import CertificatesService, EnrolmentService
-from orchestrator.core.identity.rotation import RotationKeeper
+from orchestrator.core.identity.rotation import RotationFinisher
 from orchestrator.core.identity.users.rights import with_current_rights
 from orchestrator.core.queries.proxies import is_proxy_address
 from orchestrator.core.queries.standby import may_belong_to_original_swarm
@@ -201,7 +201,7 @@ class Manager:
         )
         self._reads = SessionReads(self._dispatcher.hub, self._other_managers, self._is_barred)
         agents = AgentReader(self.store, self._channels.to_agent, self._reads.ask)
-        self._unlisted = UnlistedCertificates(self.store, self._transactions, clock=self._clock)
+        self._unlisted = UnlistedCertificateRecorder(self.store, self._transactions, clock=self._clock)
         self._backups = Backups(self.consensus, paths.manager)
         has_image = partial(agent_has_image, self._channels.to_agent)
         self._tracker = TrackerService(self.store.snapshot, has_image, clock=self._clock)
@@ -256,7 +256,7 @@ class Manager:
             "feature level": self._make_feature_keeper().run,
             "delay of the clean-up": self._migration.end_cleanup_delay,
             "comparison of states": StateComparer(store, self.consensus, self._ask_hashes, self._observer.compared).run,
-            "CA rotation": RotationKeeper(store, transactions, clock=self._clock, new_secret=new_secret).run,
+            "CA rotation": RotationFinisher(store, transactions, clock=self._clock, new_secret=new_secret).run,
             "user certificates": self._unlisted.run,
         }
 
@@ -547,9 +547,11 @@ class Manager:
                 self._observer.watch_traffic,
                 lambda snapshot, seconds: read_traffic(snapshot, self._channels.to_agent, seconds),
             ),
-            "first reports": partial(self._observer.watch_start, self._dispatcher.are_node_states_current),
-            "dates of findings": self._observer.watch_findings,
-            "other managers": self._observer.watch_managers,
+            "first reports": partial(
+                self._observer.watch_for_first_node_reports, self._dispatcher.are_node_states_current
+            ),
+            "dates of findings": self._observer.update_dates_periodically,
+            "other managers": self._observer.watch_manager_reachability,
             "causes of silence": partial(self._observer.watch_silent_nodes, self._examine),
             "garbage collection": footprint.keep_small,
             "leader alerts": partial(self._notifier.watch_leader, self._node_id),

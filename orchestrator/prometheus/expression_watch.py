@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import Alert, Service
 from orchestrator.api.dashboards.prometheus import Ask, QueryRefused
 from orchestrator.core.controllers.firing import alert_firing_since
 from orchestrator.core.controllers.scaling import ExpressionValue
-from orchestrator.core.queries.expressions import active_alerts, has_monitoring, promql_scope_of
+from orchestrator.core.queries.expressions import alerts_to_evaluate, has_monitoring, promql_scope_of
 from orchestrator.core.queries.scraping import scraped_tasks, services_with_scrape_label
 from orchestrator.core.store import Snapshot, Store, kinds
 from orchestrator.core.store.rounds import Rounds
@@ -30,9 +30,9 @@ from orchestrator.features.findings.finding import ExpressionProblem, Expression
 from orchestrator.features.findings.workloads.alerts import (
     AUTOSCALING,
     SLOW,
+    expression_keys_of,
     finding_kind_of_alert,
-    last_reading,
-    reading_keys_of,
+    last_expression_result,
 )
 from orchestrator.prometheus.expressions import Evaluator, missing_metrics
 
@@ -67,7 +67,7 @@ class ExpressionWatch:
     def _start_looks(self, looks: KeyedTasks) -> None:
         snapshot = self.store.snapshot()
         services = list(snapshot.services) if has_monitoring(snapshot) else []
-        self._forget_all_but({key for each in services for key in reading_keys_of(snapshot, each)})
+        self._forget_all_but({key for each in services for key in expression_keys_of(snapshot, each)})
         by_scope = defaultdict(list)
         for service in services:
             if _has_expressions(service):
@@ -87,15 +87,18 @@ class ExpressionWatch:
         with suppress(SwarmError):  # a Prometheus that does not run has a finding of its own
             evaluator = Evaluator(self.find_prometheus(snapshot), scope)
             for service in services:
-                if (service.id, AUTOSCALING) in reading_keys_of(snapshot, service):
+                if (service.id, AUTOSCALING) in expression_keys_of(snapshot, service):
                     await self._look_at_total(evaluator, service)
             for service in services:
-                for alert in active_alerts(snapshot, service):
+                for alert in alerts_to_evaluate(snapshot, service):
                     await self._look_at_alert(evaluator, service, alert)
 
     async def look_at_latency(self, services: Sequence[Service]) -> None:
         snapshot = self.store.snapshot()
-        since = {each.spec.name: last_reading(snapshot, self.readings, each, SLOW).firing_since for each in services}
+        since = {
+            each.spec.name: last_expression_result(snapshot, self.readings, each, SLOW).firing_since
+            for each in services
+        }
         with suppress(SwarmError):
             evaluator = Evaluator(self.find_prometheus(snapshot), _SWARM)
             histories = await evaluator.read_slow_services({name for name in since if since[name]}, self.clock.wall())
@@ -107,7 +110,7 @@ class ExpressionWatch:
 
     async def _look_at_alert(self, evaluator: Evaluator, service: Service, alert: Alert) -> None:
         kind, duration, now = finding_kind_of_alert(alert), seconds_of(alert.duration), self.clock.wall()
-        last = last_reading(self.store.snapshot(), self.readings, service, kind)
+        last = last_expression_result(self.store.snapshot(), self.readings, service, kind)
         try:
             since = alert_firing_since(
                 await evaluator.read_history(alert.expr, duration, now), duration, last.firing_since

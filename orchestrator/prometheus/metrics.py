@@ -27,7 +27,7 @@ from orchestrator.core.store.kinds import KINDS, VOLUME
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.backups.dates import last_backup_at
 from orchestrator.core.volumes.backups.read_back import verification_progress_of
-from orchestrator.core.volumes.primary_nodes import copies_of
+from orchestrator.core.volumes.primary_nodes import complete_copies_of
 from orchestrator.features.https.state import certificate_states
 from orchestrator.prometheus.counters import TaskCounters
 
@@ -67,7 +67,7 @@ def manager_page(
                 )
             if not volume.home.node_id:
                 continue
-            for copy in copies_of(snapshot, volume):
+            for copy in complete_copies_of(snapshot, volume):
                 labels = volume.spec.name, node_name(copy.node)
                 page.add(table.VOLUME_COPY, seconds_of(copy.held.contents_at), *labels)
                 page.add(table.VOLUME_COPY_COMPARED, seconds_of(copy.held.comparison.finished_at), *labels)

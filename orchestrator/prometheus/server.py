@@ -12,7 +12,7 @@ from swarm.monitoring.exposition import load
 
 from orchestrator.core.consensus import Consensus
 from orchestrator.core.store import Store
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.features.findings.observer import Observer
 from orchestrator.prometheus import discovery
 from orchestrator.prometheus.counters import TaskCounters
@@ -66,7 +66,9 @@ class ManagerMetrics:
 
 def discovery_page(store: Store, targets: discovery.Targets) -> Page:
     async def page(query: Mapping[str, str]) -> Document:
-        body = await run_scan(store.snapshot(), lambda snapshot: discovery.document(targets(snapshot, query)))
+        body = await run_scan_in_thread_if_large(
+            store.snapshot(), lambda snapshot: discovery.document(targets(snapshot, query))
+        )
         return Document(body, "application/json")
 
     return page

@@ -189,7 +189,7 @@ class Primary:
         self.source.mkdir(parents=True)
 
     async def round(self) -> RoundResult:
-        began, frozen = time.monotonic(), self._comparisons.quiesce_with_reads(self.volume, self.frozen)
+        began, frozen = time.monotonic(), self._comparisons.add_checksum_reads_to_freeze(self.volume, self.frozen)
         options = {"scratch": self.scratch, "baseline": self._baseline}
         made = await copy_round(self._start, self.source, self._targets, frozen, SystemClock(), **options)
         await self._comparisons.after_round(self.volume, self._targets, made, began)

@@ -25,7 +25,7 @@ def inject():
     from orchestrator.manager import comparison
     from orchestrator.core.store import Store
 
-    reconcile, check, snapshot = core.reconcile_service, services.crashing_release, Store.snapshot
+    reconcile, check, snapshot = core.reconcile_service, services.release_marked_as_crashing, Store.snapshot
     mark = HERE / ("alter-" + re.search(r"/(m[123])\\b", " ".join(sys.argv))[1])
 
     def fail(service):
@@ -42,7 +42,7 @@ def inject():
         return snapshot(store)
 
     core.reconcile_service, Store.snapshot = raising, altered
-    services.crashing_release = lambda state, service: fail(service) or check(state, service)
+    services.release_marked_as_crashing = lambda state, service: fail(service) or check(state, service)
     comparison.FIRST_DELAY = comparison.PERIOD = 0.5
 
 if "orchestrator.manager" in sys.orig_argv and "run" in sys.orig_argv:

@@ -92,7 +92,7 @@ class World:
 
     def _order(self, domain: str) -> None:
         changed = copy_of(self.serving(domain))
-        is_allowed = orders.begin_order(self.snapshot, changed, self.now)
+        is_allowed = orders.try_to_begin_order(self.snapshot, changed, self.now)
         self.apply(Update(changed))
         if not is_allowed:
             return
@@ -186,7 +186,7 @@ def test_failed_orders_back_off_across_leaders_until_the_user_retries() -> None:
     assert f"route renew {SHOP}" in world.findings()[0].advice
 
     world.refusal = None
-    world.apply(*orders.renew_now(world.snapshot, SHOP, world.now))
+    world.apply(*orders.changes_to_renew_now(world.snapshot, SHOP, world.now))
     world.run(1)
     assert (world.serving().issuer, world.findings()) == (LETS_ENCRYPT, [])
 
@@ -241,7 +241,7 @@ def test_nothing_shortens_a_rate_limit() -> None:
     world.run(1)
     world.configure(email="admin@example.com")
     with pytest.raises(ResourceExhausted, match="cannot be ordered before"):
-        orders.renew_now(world.snapshot, SHOP, world.now)
+        orders.changes_to_renew_now(world.snapshot, SHOP, world.now)
     world.run(6 * HOUR, step=HOUR)
 
     assert gaps(world) == [5 * HOUR]

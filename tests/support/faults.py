@@ -100,7 +100,7 @@ class Certificates:
         files = TlsFiles(self._lab.host(host).state_directory / "certificates")
         good = files.read()
         keys = new_key_and_request(host)
-        issued = authority.issue_node(
+        issued = authority.issue_node_certificate(
             keys.csr_pem, good.peer.name, types_pb2.NODE_ROLE_MANAGER, now=time.time(), validity=validity
         )
         files.write(keys.key_pem, issued, authority.certificate_pem)

@@ -26,7 +26,7 @@ from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes, write_attributes, write_times
 from agent.volumes.blocks.patches import BUSY_ROUNDS, digest_of_piece
 from agent.volumes.blocks.ranges import Ranges, intersect_ranges, ranges_from_edges, union
-from agent.volumes.listing import PATH_GONE_ERRNOS, Tree, is_inside, split
+from agent.volumes.listing import PATH_GONE_ERRNOS, Tree, is_path_inside_tree, split
 
 MAX_FREE = 2  # versions of a file: one for the next round, and one for when a copy stays as an earlier one
 MAX_MISSED = 200_000  # ranges; a version that has missed more is not worth their memory
@@ -77,7 +77,7 @@ class SpareFiles:
         """Patches the files below `tree`. `check` gets the size of each write. Raises Conflict if a file is missing, or
         has the wrong checksum after its patch."""
         for first in messages:
-            if not is_inside(first.path):
+            if not is_path_inside_tree(first.path):
                 raise InvalidArgument(f"{first.path[:80]!r} is not a path inside a volume")
             parent, name = split(first.path)
             with Tree(str(tree)) as opened, ExitStack() as stack:

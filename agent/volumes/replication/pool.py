@@ -249,9 +249,9 @@ class StagedFiles:
             copy.unlink(missing_ok=True)
         if stat.S_ISREG(status.st_mode):
             with opened(descriptor_path(handle), os.O_RDONLY) as old, opened(str(copy), os.O_RDWR | os.O_CREAT) as new:
-                if self._copy_changed_blocks(old, new, status, is_new=is_new) or self._copy_whole_file(
+                if self._try_to_copy_changed_blocks(
                     old, new, status, is_new=is_new
-                ):
+                ) or self._copy_whole_and_check_if_next_is_in_place(old, new, status, is_new=is_new):
                     self._updatable.add(inode)
         elif stat.S_ISLNK(status.st_mode):
             copy.symlink_to(os.readlink("", dir_fd=handle))
@@ -262,7 +262,7 @@ class StagedFiles:
             self._versions[inode] = status.st_ctime_ns
         return inode
 
-    def _copy_changed_blocks(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
+    def _try_to_copy_changed_blocks(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
         """Copies only the file's changed blocks. Returns False if they are not known."""
         blocks = self._blocks.pop(_inode_key(status), None)  # so an error cannot lose changes
         if is_new and self._is_worth_tracking_blocks(status) and self._limits.max_followed and not self._is_frozen:
@@ -278,7 +278,9 @@ class StagedFiles:
             del self._blocks[min(self._blocks, key=lambda inode: self._blocks[inode].size)]
         return True
 
-    def _copy_whole_file(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
+    def _copy_whole_and_check_if_next_is_in_place(
+        self, old: int, new: int, status: os.stat_result, *, is_new: bool
+    ) -> bool:
         """Copies the whole file, or updates its copy in place.
 
         Returns whether the next update should be in place too. That is quicker only for a large file with few holes,

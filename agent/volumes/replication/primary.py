@@ -36,11 +36,11 @@ from agent.volumes.replication.generations import (
 )
 from agent.volumes.replication.pacing import ScanRateLimiter
 from agent.volumes.replication.reporting import (
+    clear_time_and_write_counter,
     has_caught_up_with_backup,
     may_be_last_copy,
     needs_new_report,
     sort_for_truncation,
-    without_progress,
 )
 from agent.volumes.replication.room import DiskSpaceReporter, VolumesToMeasure
 from agent.volumes.replication.sending import MAX_HOLD_BACK, ConnectToPeer, RoundSender
@@ -178,7 +178,7 @@ class PrimaryVolumes:
                 mine = self.volumes_in_use_here()
                 for volume in mine:
                     self._state_of(volume)
-                await self._comparisons.schedule_leftovers()
+                await self._comparisons.schedule_old_file_comparisons()
                 held, used = await asyncio.to_thread(lambda: (self.volume_reports(), self.store.data_volumes()))
                 missing, versions = await asyncio.to_thread(
                     lambda: (self.store.lost_volumes(), self.store.version_reports())
@@ -189,7 +189,7 @@ class PrimaryVolumes:
                     measuring = group.create_task(sizes.measure(unmeasured))
                     measuring.add_done_callback(lambda _: self.changed())
                 age = self.clock.monotonic() - self._reported_at
-                versions = list(map(without_progress, versions))
+                versions = list(map(clear_time_and_write_counter, versions))
                 has_changed = (used, missing, versions) != (self.used, self.missing, self._reported_contents)
                 if has_changed or needs_new_report(self._reported, held, age) or self._needs_urgent_report(held):
                     self._reported, self._reported_at = held, self.clock.monotonic()
@@ -217,7 +217,7 @@ class PrimaryVolumes:
         description.used_volumes.extend(self.used)
         sort_for_truncation(description, self.mirror().every(types.Volume))
         description.missing_volumes.extend(self.missing)
-        self._reported_contents = list(map(without_progress, contents))
+        self._reported_contents = list(map(clear_time_and_write_counter, contents))
         self._room.describe(description)
 
     def _volumes_to_measure(self) -> VolumesToMeasure:

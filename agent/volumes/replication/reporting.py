@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 OVERDUE = 5.0  # seconds by which a copy may be late before its primary node seems lost
 
 
-def without_progress(report: types.Contents) -> types.Contents:
+def clear_time_and_write_counter(report: types.Contents) -> types.Contents:
     """Clears the time and the write counter (`position`) in the report of a copy, and returns that report.
 
     Each round of replication advances both, and that alone is no reason to send a new report."""

@@ -209,7 +209,7 @@ class RoundSender:
             start,
             self.store.path(name),
             targets,
-            self.comparisons.quiesce_with_reads(volume, quiesce),
+            self.comparisons.add_checksum_reads_to_freeze(volume, quiesce),
             self.clock,
             changing=bool(commands.before),
             scratch=self.store.scratch,

@@ -337,7 +337,7 @@ async def receive(
                 end = await receiving.enter_async_context(rsync.receiver(target, huge=huge, partial=listing.partial))
             except SwarmError:
                 yield CopyTransfer(end=True)
-                await _wait_for_sender(_discard_requests(requests))
+                await _wait_for_sender_to_stop_writing(_discard_requests(requests))
                 raise
             async with receiving, contextlib.aclosing(_relay_to_rsync(copies, start, requests, end)) as responses:
                 async for response in responses:
@@ -370,7 +370,7 @@ async def _relay_to_rsync(
                 raise feed.problem
             code = await end.wait((rsync.FILES_VANISHED, rsync.FILES_FAILED))  # the sender knows which files failed
         except SwarmError:
-            await _wait_for_sender(feeding)
+            await _wait_for_sender_to_stop_writing(feeding)
             raise
         if not await feeding or code not in (0, *_accepted_exit_codes(start)):
             raise stopped
@@ -378,7 +378,7 @@ async def _relay_to_rsync(
         await cancel_and_wait(feeding, watching)
 
 
-async def _wait_for_sender(reading: Awaitable[object]) -> None:
+async def _wait_for_sender_to_stop_writing(reading: Awaitable[object]) -> None:
     """Waits briefly until the sender stops writing. Call this before the call fails, or gRPC would not deliver the error."""
     with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(reading, STOP_TIMEOUT)

@@ -14,7 +14,7 @@ from orchestrator.api.dashboards.prometheus import Prometheus
 from orchestrator.api.dashboards.queries import Queries
 from orchestrator.api.dashboards.scope import Scope, scope_of
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.monitoring.panels import definitions, model
 
 DEFAULT_SECONDS, MIN_SECONDS, MAX_SECONDS = 3600, 60, 10 * 365 * 86400
@@ -36,7 +36,9 @@ async def read_dashboard(
     settled = int(now) - model.SETTLING
     end = settled - settled % min(step, MAX_LAG)  # the next reading has the same times, and so the same values
     times = range(end - step * math.ceil(seconds / step), end + 1, step)
-    scope = await run_scan(snapshot, partial(scope_of, caller=caller, request=request, since=times.start))
+    scope = await run_scan_in_thread_if_large(
+        snapshot, partial(scope_of, caller=caller, request=request, since=times.start)
+    )
     response = Dashboard(
         name=scope.name,
         services=scope.services,

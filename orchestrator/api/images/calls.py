@@ -17,7 +17,7 @@ from orchestrator.core.images import catalog, publishing
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.teams.builds import allowed_build_nodes, image_rights_of_caller
 from orchestrator.core.teams.sources import check_published_image_names
 from orchestrator.core.teams.visibility import visible_snapshot
@@ -49,7 +49,7 @@ class ImageCalls(Calls):
             variant.image_id = source.image_id  # the caller decides what the names mean, and never a node
             variants.append(variant)
         offered = publishing.image_from_variants(variants)
-        offered.bases.extend(publishing.base_digests(self.store.snapshot(), request.bases))
+        offered.bases.extend(publishing.digests_of_images_containing(self.store.snapshot(), request.bases))
         warnings = publishing.hidden_docker_hub_image_warnings(self._seen(), names)
         warnings += publishing.unpinned_service_warnings(self._seen(), names)
         written = await self._write(
@@ -96,11 +96,11 @@ class ImageCalls(Calls):
 
         if request.filters or request.stale:
             raise InvalidArgument("the list of the swarm's images takes no filters, and cannot be stale")
-        return await run_scan(await self._read(), show)
+        return await run_scan_in_thread_if_large(await self._read(), show)
 
     async def ListImageHosts(self, request: ListImageHostsRequest, context: Context) -> ListImageHostsResponse:
         caller = current_peer()
-        return await run_scan(
+        return await run_scan_in_thread_if_large(
             await self._read(), lambda state: image_hosts(allowed_build_nodes(state, caller), request)
         )
 
@@ -110,7 +110,7 @@ def _order(image: types_pb2.Image) -> tuple[str, str]:
 
 
 def _listed(snapshot: Snapshot, image: types_pb2.Image) -> messages.PublishedImage:
-    listed = messages.PublishedImage(image=image, used_as=catalog.name_in_use(snapshot, image))
+    listed = messages.PublishedImage(image=image, used_as=catalog.name_used_by_revision_or_release(snapshot, image))
     for variant in image.variants:
         holders = sorted(map(node_name, catalog.live_holders(snapshot, variant)))
         nodes = (snapshot.nodes.get(holder.node_id) for holder in variant.holders if holder.confirmed)

@@ -66,7 +66,7 @@ async def nodes_that_can_run(
     snapshot: Snapshot, reference: str, channel: AgentChannel, *, by_pull: bool, rights: ImageRights | None = None
 ) -> list[str]:
     """The names of some nodes that have the image. `by_pull`: also of those whose own credentials its registry accepts."""
-    nodes = [snapshot.nodes[id_] for id_ in sorted(snapshot.nodes.ids_in(types.NODE_STATE_READY))[:MAX_ASKED]]
+    nodes = [snapshot.nodes[id_] for id_ in sorted(snapshot.nodes.ids_in_state(types.NODE_STATE_READY))[:MAX_ASKED]]
 
     async def succeeding(ask: Callable[[types.Node], Awaitable[object]]) -> list[str]:
         responses, _ = await call_agents(nodes, ask)

@@ -39,7 +39,7 @@ def used_images(snapshot: Snapshot) -> list[Image]:
 
 def label(snapshot: Snapshot, image: Image) -> str:
     """Names an image for users: its name in a service, and its digest if that name now means another image."""
-    name = catalog.name_in_use(snapshot, image)
+    name = catalog.name_used_by_revision_or_release(snapshot, image)
     return name if any(each.name == name for each in image.names) else f"{name}@{image.id[:19]}"
 
 

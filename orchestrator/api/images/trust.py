@@ -23,7 +23,7 @@ from orchestrator.core.images.catalog import default_registry
 from orchestrator.core.images.trust import ImageUse
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, kinds
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 
 log = logging.getLogger(__name__)
 
@@ -72,9 +72,11 @@ class TrustCalls(Calls):
     async def _admit_changes(self, request_id: str, decide: Decide, *, about: Message | None = None) -> list[str]:
         """Like `_admit_images`, for a request that takes its images from the store, as a rollback does."""
         snapshot = self.store.snapshot()
-        if not trust.has_rules(snapshot) or self.store.written_by(request_id) is not None:
+        if not trust.has_trust_rules(snapshot) or self.store.written_by(request_id) is not None:
             return []
-        return await self._admit_images(trust.images_added_by(snapshot, await run_scan(snapshot, decide, about=about)))
+        return await self._admit_images(
+            trust.images_added_by(snapshot, await run_scan_in_thread_if_large(snapshot, decide, about=about))
+        )
 
     async def verify_needed_images(self) -> None:
         """Verifies what was deployed before its rule, for `status` and for automatic rollbacks. Runs until cancelled."""
@@ -89,7 +91,7 @@ class TrustCalls(Calls):
                     due.clear()
 
     async def _verify_due(self, due: dict[str, float]) -> None:
-        violations, unused = await run_scan(self.store.snapshot(), self._survey)
+        violations, unused = await run_scan_in_thread_if_large(self.store.snapshot(), self._survey)
         await self.transactions.commit_in_parts(unused)
         for id_ in due.keys() - violations.keys():
             del due[id_]
@@ -104,7 +106,7 @@ class TrustCalls(Calls):
         """The images to verify, and the removals of unused results."""
         uses = (
             [use for use in trust.running_and_rollback_images(snapshot) if use.is_verifiable]
-            if trust.has_rules(snapshot)
+            if trust.has_trust_rules(snapshot)
             else []
         )
         needed, oldest = {trust.verification_id(snapshot, use) for use in uses}, self.clock.wall() - KEEP_UNUSED
@@ -113,7 +115,8 @@ class TrustCalls(Calls):
         }, [
             Remove(kinds.VERIFIED_IMAGE, each.id)
             for each in snapshot.table(kinds.VERIFIED_IMAGE)
-            if each.id not in needed and (not trust.has_rules(snapshot) or seconds_of(each.meta.updated_at) < oldest)
+            if each.id not in needed
+            and (not trust.has_trust_rules(snapshot) or seconds_of(each.meta.updated_at) < oldest)
         ]
 
     async def _verify(self, use: ImageUse, rule: TrustRuleSpec, login: LoginSpec | None = None) -> Verification:

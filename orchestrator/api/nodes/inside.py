@@ -38,7 +38,7 @@ from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.events import task_attributes
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.teams.admission import check_may_enter_task
 from orchestrator.core.teams.visibility import visible_snapshot
 
@@ -143,7 +143,7 @@ class InsideService(InsideServicer):
         A reference may be the name of a stack, unless a service has that name too."""
         if not references:
             seen = self._seen().tasks
-            return await run_scan(self.store.snapshot(), lambda _: list(filter(_runs, seen)))
+            return await run_scan_in_thread_if_large(self.store.snapshot(), lambda _: list(filter(_runs, seen)))
         found: dict[str, types_pb2.Task] = {}
         for reference in references:
             found.update((task.id, task) for task in await self._tasks_named(reference) if _runs(task))

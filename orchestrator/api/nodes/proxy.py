@@ -30,7 +30,7 @@ from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.builds import allowed_build_nodes, check_and_limit_request
-from orchestrator.core.teams.sources import limit_build_request
+from orchestrator.core.teams.sources import check_and_limit_git_build_request
 
 log = logging.getLogger(__name__)
 
@@ -90,7 +90,7 @@ class NodeCalls(grpc.GenericRpcHandler):
             if called == _CREATE:
                 _check_version(node, first)
             if caller.followed_stack and called == _IMAGES + "Solve":
-                first = limit_build_request(self._snapshot(), caller, first)
+                first = check_and_limit_git_build_request(self._snapshot(), caller, first)
             if is_team_member(caller):
                 first = check_and_limit_request(
                     self._snapshot(), caller.deploys, node, called.removeprefix(_IMAGES), first

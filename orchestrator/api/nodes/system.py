@@ -39,7 +39,7 @@ from orchestrator.api.nodes.parts import AnswerBatch, NodeQuestion
 from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.core.queries.addresses import find_lost_address_problem
-from orchestrator.core.queries.advice import reported_advice
+from orchestrator.core.queries.advice import displayable_advice_from_node
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.queries.standby import may_belong_to_original_swarm
 from orchestrator.core.queries.tunnels import has_ipv6_tunnel, has_wireguard_keys, tunnel_address
@@ -149,7 +149,7 @@ class SystemService(SystemServicer):
         nodes = _chosen(snapshot, request.nodes)
         chosen = {node.id for node in nodes}
         unfit = (node.id for node in snapshot.nodes if has_only_lost_tunnels(node))
-        ready = sorted((*snapshot.nodes.ids_in(types_pb2.NODE_STATE_READY), *unfit))
+        ready = sorted((*snapshot.nodes.ids_in_state(types_pb2.NODE_STATE_READY), *unfit))
         ready = [id_ for id_ in ready if not find_lost_address_problem(snapshot.nodes[id_])]
         peers = partners(ready, chosen)  # ids are random, so each group has nodes of all racks
         of_network: list[Finding] = []
@@ -327,5 +327,5 @@ def _diagnosis(part: AnswerBatch[list[Finding]], of_network: Iterable[Finding]) 
 
 def _reported(snapshot: Snapshot, node: types_pb2.Node, found: Finding) -> Finding:
     """A finding of the node's agent, in a form that cannot pass for the managers' advice."""
-    advice = reported_advice(snapshot, node, found.advice)
+    advice = displayable_advice_from_node(snapshot, node, found.advice)
     return Finding(type=without_arrow(found.type), problem=without_arrow(found.problem), advice=advice, note=found.note)

@@ -19,7 +19,7 @@ from orchestrator.core.images.trust import images_added_by_specs
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Snapshot, copy_of
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.teams.admission import owning_team
 from orchestrator.core.volumes.usage import service_names_by_volume
 from orchestrator.features.delivery.releases.history import changes_to_save_stack
@@ -33,7 +33,7 @@ class RestoreCalls(StackCalls):
     async def RestoreStack(self, request: RestoreStackRequest, context: Context) -> StackRestore:
         """A new restore replaces one that still runs."""
         snapshot, name = await self._read(), request.name
-        restore = await run_scan(snapshot, partial(plan_restore, request=request))
+        restore = await run_scan_in_thread_if_large(snapshot, partial(plan_restore, request=request))
         restore.MergeFrom(StackRestore(team=self._acting_team(name), actor=current_call().actor))
         if is_team_member(current_peer()):  # the plan may have more volumes than the request
             for each in restore.volumes:
@@ -46,9 +46,11 @@ class RestoreCalls(StackCalls):
             stack.restore.CopyFrom(restore)
             return changes_to_save_stack(newest, name, stack, self.ids)
 
-        specs = await run_scan(snapshot, partial(self._specs_after, name=name, restore=restore))
+        specs = await run_scan_in_thread_if_large(snapshot, partial(self._specs_after, name=name, restore=restore))
         restore.warnings.extend(await self._admit_images(images_added_by_specs(snapshot, specs)))
-        await run_scan(self.store.snapshot(), lambda newest: self._try(newest.with_changes(begin(newest)), name))
+        await run_scan_in_thread_if_large(
+            self.store.snapshot(), lambda newest: self._try(newest.with_changes(begin(newest)), name)
+        )
         if request.dry_run:  # the client shows this plan before each restore
             restore.warnings.extend(await start_warnings(snapshot, specs, self.resolve, self.agent_channel))
             return restore

@@ -16,21 +16,21 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.queries.restores import is_half_restored
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.backups.sets import stack_volumes_with_backups
 from orchestrator.core.volumes.contents import node_yet_to_report_volumes
 from orchestrator.core.volumes.copies import (
     can_receive_volume,
-    can_run_tasks,
+    meets_task_requirements,
     rank_copy_nodes,
     requirements_of_services_using,
 )
-from orchestrator.core.volumes.members import MemberSlot, cluster_member_using, volumes_by_quorum
+from orchestrator.core.volumes.members import MemberSlot, cluster_member_writing_to, volumes_by_quorum
 from orchestrator.core.volumes.primary_nodes import (
     commands_to_allow_node_for_volume,
-    copies_of,
+    complete_copies_of,
     is_primary_lost,
     services_using_volume,
     volume_report_of,
@@ -59,9 +59,11 @@ def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackResto
         raise InvalidArgument(f"volumes: name a backup for some of {some_of(sorted(own)) or 'none'}")
     is_mixed = is_half_restored(snapshot, stack_named(snapshot, name))
     restore = StackRestore(stage=StackRestore.STAGE_REPLACING if is_mixed else StackRestore.STAGE_FETCHING)
-    others = [volume_named(snapshot, each) for each in _used_volumes(snapshot, name) if each not in chosen]
+    others = [
+        stored_volume_or_placeholder(snapshot, each) for each in _used_volumes(snapshot, name) if each not in chosen
+    ]
     lost = [each for each in others if needs_promotion(snapshot, each)]
-    volumes = [*lost, *(volume_named(snapshot, each) for each in sorted(chosen))]
+    volumes = [*lost, *(stored_volume_or_placeholder(snapshot, each) for each in sorted(chosen))]
     nodes = _choose_nodes(snapshot, volumes, request.node)
     for volume in volumes:
         node = nodes[volume.spec.name]
@@ -69,7 +71,7 @@ def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackResto
         if backup := chosen.get(entry.name):
             entry.backup_id = backup.id
             entry.contents_at.CopyFrom(backup.contents_at)
-        elif copy := next((each for each in copies_of(snapshot, volume) if each.node.id == node.id), None):
+        elif copy := next((each for each in complete_copies_of(snapshot, volume) if each.node.id == node.id), None):
             entry.contents_at.CopyFrom(copy.held.contents_at)
     if not is_one_moment(chosen):
         restore.warnings.append(mixed_moments(chosen))
@@ -114,7 +116,7 @@ def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) ->
     different nodes, if they can."""
     chosen: dict[str, Node] = {}
     homeless: dict[tuple[str, MemberSlot | None], list[Volume]] = defaultdict(list)
-    members = {each.spec.name: cluster_member_using(snapshot, each) for each in volumes}
+    members = {each.spec.name: cluster_member_writing_to(snapshot, each) for each in volumes}
     for volume in volumes:
         if volume.home.next_node_id:
             raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; wait until it has arrived')
@@ -141,7 +143,7 @@ def _candidates(snapshot: Snapshot, former: str, volumes: Sequence[Volume]) -> l
     """The nodes that could take the volumes, the best first.
 
     Copies are all that is left of the volumes without backups, which come first in `volumes`."""
-    with_copies = [copy.node for volume in volumes for copy in copies_of(snapshot, volume)]
+    with_copies = [copy.node for volume in volumes for copy in complete_copies_of(snapshot, volume)]
     return [*filter(None, [snapshot.nodes.get(former)]), *with_copies, *rank_copy_nodes(snapshot, volumes[-1], ())]
 
 
@@ -149,7 +151,7 @@ def _first_fit(snapshot: Snapshot, nodes: Sequence[Node], volumes: Sequence[Volu
     """The first of the nodes that can take the volumes and run their tasks. Raises FailedPrecondition."""
     demands = [demand for volume in volumes for demand in requirements_of_services_using(snapshot, volume)]
     able, names = list(filter(can_receive_volume, nodes)), some_of([each.spec.name for each in volumes])
-    if fit := next((node for node in able if can_run_tasks(node, demands)), None):
+    if fit := next((node for node in able if meets_task_requirements(node, demands)), None):
         return fit
     allow = next(
         filter(

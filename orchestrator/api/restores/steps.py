@@ -19,9 +19,9 @@ from orchestrator.core.controllers.modes.stopped import restore_stop_expires_at,
 from orchestrator.core.objects.backups import record_restore_from_backup
 from orchestrator.core.queries.restores import is_awaited_by_restore, services_stopped_by_restore
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
-from orchestrator.core.volumes.primary_nodes import copies_of
+from orchestrator.core.volumes.primary_nodes import complete_copies_of
 from orchestrator.core.volumes.usage import service_names_by_volume
 from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits
 from orchestrator.features.delivery.releases.options import ReleaseOptions
@@ -32,7 +32,7 @@ _FAILED = (stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_ROLLED_BACK)
 
 def node_for(snapshot: Snapshot, entry: StackRestore.Volume) -> str:
     """The planned node, unless the volume is on another one that works. Its lost node may have returned."""
-    volume = volume_named(snapshot, entry.name)
+    volume = stored_volume_or_placeholder(snapshot, entry.name)
     return entry.node_id if needs_promotion(snapshot, volume) else volume.home.node_id or entry.node_id
 
 
@@ -65,10 +65,12 @@ def begin_replacing(snapshot: Snapshot, stack: Stack, now: float, ids: IdSource)
     changed.restore.stage = StackRestore.STAGE_REPLACING
     changes: list[Change] = [Update(changed)] if changed != stack else []
     # A volume cannot be promoted while its tasks need another one that has no primary node.
-    for entry in sorted(_left(stack), key=lambda each: bool(volume_named(snapshot, each.name).home.node_id)):
-        volume = volume_named(snapshot, entry.name)
+    for entry in sorted(
+        _left(stack), key=lambda each: bool(stored_volume_or_placeholder(snapshot, each.name).home.node_id)
+    ):
+        volume = stored_volume_or_placeholder(snapshot, entry.name)
         if needs_promotion(snapshot, volume) and volume.home.promoted_node_id != entry.node_id:
-            empty = all(copy.node.id != entry.node_id for copy in copies_of(snapshot, volume))
+            empty = all(copy.node.id != entry.node_id for copy in complete_copies_of(snapshot, volume))
             request = PromoteVolumeRequest(reference=entry.name, node=entry.node_id, empty=empty)
             promoted = promote(snapshot, request, now, ids=ids)
             snapshot, changes = snapshot.with_changes(promoted), [*changes, *promoted]
@@ -79,7 +81,7 @@ def are_promoted(snapshot: Snapshot, stack: Stack) -> bool:
     """Whether the promotions of the restore's volumes are over.
 
     Raises Conflict if a volume has lost its node since `begin_replacing`."""
-    volumes = [volume_named(snapshot, each.name) for each in _left(stack)]
+    volumes = [stored_volume_or_placeholder(snapshot, each.name) for each in _left(stack)]
     if any(each.home.promoted_node_id for each in volumes):
         return False
     if lost := next((each for each in volumes if needs_promotion(snapshot, each)), None):
@@ -93,7 +95,7 @@ def primary_for(snapshot: Snapshot, entry: StackRestore.Volume, node_id: str) ->
     Raises Conflict if the files were fetched to another node than the volume's."""
     if node_for(snapshot, entry) != node_id:
         raise Conflict(f"volume {entry.name} has changed its node")
-    volume = volume_named(snapshot, entry.name)
+    volume = stored_volume_or_placeholder(snapshot, entry.name)
     return volume if volume.home.node_id else Volume()
 
 

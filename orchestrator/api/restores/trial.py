@@ -50,7 +50,7 @@ def try_restore(snapshot: Snapshot, stack: Stack, now: float, ids: IdSource) -> 
 
 def _settled(snapshot: Snapshot, stack: Stack) -> Iterator[Change]:
     """What the control loop frees while a restore waits. Only tasks on nodes that are down keep what they hold."""
-    down = set(snapshot.nodes.ids_in(NODE_STATE_DOWN))
+    down = set(snapshot.nodes.ids_in_state(NODE_STATE_DOWN))
     removed = [each for each in snapshot.services if each.removing]
     for service in map(copy_of, (*steps.affected(snapshot, stack), *removed)):
         for task in map(copy_of, snapshot.tasks.of_service(service.id)):

@@ -54,10 +54,10 @@ from orchestrator.core.services.declarations.labels import check_boolean_labels
 from orchestrator.core.services.edits import forget_failed_edit_if_rolled_back, record_failed_command
 from orchestrator.core.services.gate import AdmittedChanges
 from orchestrator.core.services.replica_checks import check_replica_volumes, snapshot_with_specs
-from orchestrator.core.services.routes import check_route_secrets, check_routes, take_routes_from_stack
+from orchestrator.core.services.routes import check_route_secrets, check_routes, remove_routes_from_stack_siblings
 from orchestrator.core.services.update_defaults import effective_update_config, gets_default_order_and_failure_action
 from orchestrator.core.store import Change, Snapshot
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.teams.builds import image_rights_of_caller
 from orchestrator.core.teams.visibility import visible_service_ids, visible_snapshot
 from orchestrator.core.volumes.emptying import (
@@ -80,7 +80,11 @@ def _check_login(request: SpecRequest) -> None:
 
 def _released(snapshot: Snapshot, request: SpecRequest) -> Snapshot:
     """The state in which the routes that the request takes are free."""
-    return snapshot.with_changes(take_routes_from_stack(snapshot, request.spec)) if request.take_routes else snapshot
+    return (
+        snapshot.with_changes(remove_routes_from_stack_siblings(snapshot, request.spec))
+        if request.take_routes
+        else snapshot
+    )
 
 
 class ServiceCalls(TrustCalls):
@@ -197,7 +201,9 @@ class ServiceCalls(TrustCalls):
             warnings += await self._admit_changes(request.request_id, lambda snapshot: change(snapshot).changes)
         if request.dry_run:
             preview = partial(requests.preview_change, request=request, now=now, ids=self.ids, user=user)
-            response = await run_scan(await self._read(), preview, about=self._with_stored_spec(request))
+            response = await run_scan_in_thread_if_large(
+                await self._read(), preview, about=self._with_stored_spec(request)
+            )
             response.warnings[:] = [*warnings, *response.warnings]
             return response
         written = await self._write_spec(request, current.id, change, warnings)
@@ -461,11 +467,13 @@ class ServiceCalls(TrustCalls):
             compares, traffic, read_at = request.compare or request.canary, Traffic(), float("-inf")
             while service is not None:
                 measuring = partial(watched_progress, service=service, request=request, now=self.clock.wall())
-                progress = await run_scan(snapshot, measuring)
-                current = await run_scan(snapshot, partial(shown_progress, service=service, progress=progress))
+                progress = await run_scan_in_thread_if_large(snapshot, measuring)
+                current = await run_scan_in_thread_if_large(
+                    snapshot, partial(shown_progress, service=service, progress=progress)
+                )
                 if not progress.outcome:
                     asking = partial(needed_of_user, service=service, request=request, now=self.clock.wall())
-                    current.awaits_user = await run_scan(snapshot, asking)
+                    current.awaits_user = await run_scan_in_thread_if_large(snapshot, asking)
                 compares |= service.update_status.state == types_pb2.UPDATE_STATE_UPDATING
                 timeout = progress.stable_in or (None if progress.outcome else SLOW)
                 if request.release:

@@ -59,7 +59,7 @@ async def _from_nodes(
         if (image := catalog.by_digest(snapshot, reference)) is not None:
             variant = max(image.variants, key=lambda each: len(catalog.live_holders(snapshot, each)))
             reference, likely = variant.image_id, [*(holder.node_id for holder in variant.holders), *likely]
-    ready = snapshot.nodes.ids_in(types.NODE_STATE_READY)
+    ready = snapshot.nodes.ids_in_state(types.NODE_STATE_READY)
     asked = [id_ for id_ in dict.fromkeys([*likely, *ready]) if id_ in snapshot.nodes][:MAX_ASKED]
     rights = None if container.image_in_swarm else image_rights_of_caller(snapshot, current_peer())
     request = InspectImageRequest(reference=reference, rights=rights)

@@ -50,7 +50,7 @@ from orchestrator.core.queries.stopping_tasks import is_still_stopping
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.teams.visibility import VisibilityFilter, visible_snapshot
 
 QUEUE_BATCHES = 4
@@ -151,7 +151,7 @@ class LogStream:
     async def _lines(self) -> AsyncIterator[list[Line] | control_pb2.LogRecord]:
         """Yields the existing lines of all nodes, oldest first. With `follow`, then yields new lines as they arrive."""
         snapshot = self.store.snapshot()
-        readers = await run_scan(snapshot, self._new_readers)
+        readers = await run_scan_in_thread_if_large(snapshot, self._new_readers)
         async for batch in self._existing(snapshot, readers):
             yield batch
         if self._unknown is not None and not self._has_archived:
@@ -295,7 +295,7 @@ class LogStream:
                 for reader in readers:
                     group.create_task(reader.read(queue, follow=True))
                 while True:
-                    for reader in await run_scan(snapshot, self._new_readers):
+                    for reader in await run_scan_in_thread_if_large(snapshot, self._new_readers):
                         group.create_task(reader.read(queue, follow=True))
                     if not self._may_have_more(snapshot):
                         return

@@ -43,7 +43,7 @@ async def check_ports_free(
     wanted = {key: port for port in entries for key in port_keys([port])}
     if not wanted:
         return
-    ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(types_pb2.NODE_STATE_READY)[:MAX_ASKED]]
+    ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in_state(types_pb2.NODE_STATE_READY)[:MAX_ASKED]]
     users: dict[PortKey, list[PortUser]] = {}
     for user in await port_users(ready, entries, agent_channel):
         users.setdefault(user.key, []).append(user)
@@ -95,7 +95,7 @@ async def check_proxy_ports(snapshot: Snapshot, agent_channel: AgentChannel) -> 
     Raises InUse if they do on all. Once routes exist, the proxies report this themselves."""
     if services_with_routes(snapshot) or snapshot.cluster is None:
         return []
-    ready = map(snapshot.nodes.__getitem__, snapshot.nodes.ids_in(types.NODE_STATE_READY))
+    ready = map(snapshot.nodes.__getitem__, snapshot.nodes.ids_in_state(types.NODE_STATE_READY))
     nodes = [node for node in ready if is_proxy_node(snapshot.cluster, node)]
     ports = [types.PortConfig(published_port=port) for port in PROXY_PORTS]
     found = await port_users(nodes, ports, agent_channel)

@@ -41,21 +41,25 @@ from orchestrator.api.services.calls import ServiceCalls
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.stacks.checks import check_stack
 from orchestrator.core.controllers.progress import measure_rollout
-from orchestrator.core.images.trust import has_rules, images_added_by_specs
+from orchestrator.core.images.trust import has_trust_rules, images_added_by_specs
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.roles import is_database
 from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden_fields
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.teams.admission import owning_team
-from orchestrator.core.teams.sources import admit_release, check_source_deploys_own_stack, source_deployed_by
+from orchestrator.core.teams.sources import (
+    check_and_fill_git_deploy_request,
+    check_source_deploys_own_stack,
+    source_deployed_by,
+)
 from orchestrator.core.volumes.backups.sets import stack_volumes_with_backups
 from orchestrator.core.volumes.emptying import (
     find_volume_replacements,
     mounts_dropped_by_deployment,
     replacements_losing_files,
 )
-from orchestrator.features.delivery.clones.settings import prepare_stack
+from orchestrator.features.delivery.clones.settings import check_and_isolate_stack
 from orchestrator.features.delivery.releases import beginning, recipes
 from orchestrator.features.delivery.releases.beginning import SubmittedRelease
 from orchestrator.features.delivery.releases.contents import (
@@ -103,7 +107,9 @@ class StackCalls(ServiceCalls):
         return response
 
     async def _check_stack(self, snapshot: Snapshot, request: control.CheckStackRequest) -> control.CheckStackResponse:
-        response = await run_scan(snapshot, partial(check_stack, request=request, ids=self.ids), about=request)
+        response = await run_scan_in_thread_if_large(
+            snapshot, partial(check_stack, request=request, ids=self.ids), about=request
+        )
         used = {key for service in snapshot.services for key in port_keys(service.spec.ports)}
         ports = []
         for spec in request.services:
@@ -123,7 +129,7 @@ class StackCalls(ServiceCalls):
             return await self._begun(release)
         snapshot = await self._read()
         prepare = partial(_prepared, caller=current_peer(), request=request)
-        stack, lost, to_check = await run_scan(snapshot, prepare, about=request)
+        stack, lost, to_check = await run_scan_in_thread_if_large(snapshot, prepare, about=request)
         checked = await self._check_stack(snapshot, to_check)
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
         warnings = [*lost, *await self._pin_all(request, stack), *copy_interval_warnings(snapshot, stack.volumes)]
@@ -182,10 +188,12 @@ class StackCalls(ServiceCalls):
             empty=await self._volumes.empty(snapshot, volumes_replaced_by_rollbacks(snapshot, request.name)),
         )
         if request.dry_run:
-            made = await run_scan(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True))
+            made = await run_scan_in_thread_if_large(
+                snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True)
+            )
             return control.ReleaseProgress(release=without_hidden_fields(made.release, listed=True), is_new=made.is_new)
-        if has_rules(snapshot) and not self._submitted_by(request.request_id):
-            trial = await run_scan(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
+        if has_trust_rules(snapshot) and not self._submitted_by(request.request_id):
+            trial = await run_scan_in_thread_if_large(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
             if trial.is_new:
                 warnings = await self._admit_images(images_added_by_specs(snapshot, trial.release.contents.services))
                 decide = partial(decide, options=replace(options, warnings=warnings))
@@ -270,7 +278,7 @@ class StackCalls(ServiceCalls):
             stored, resolve = service_named(snapshot, spec.name), request.resolve_image.get(spec.name, "always")
             if is_push and stored and is_database(snapshot, stored):  # unrelated code must not restart it
                 resolve = "changed" if resolve == "always" else resolve
-                recipes.keep_images_with_same_inputs(
+                recipes.clear_digests_built_from_same_inputs(
                     stack_named(snapshot, stack.name), request.recipes, spec, stored.spec
                 )
             one = control.UpdateServiceRequest(
@@ -320,7 +328,7 @@ class StackCalls(ServiceCalls):
             if current_peer().followed_stack:
                 source_deployed_by(self.store.snapshot(), current_peer())  # a rollback may have paused it meanwhile
             timed = partial(decide, now=self.clock.wall(), ids=self.ids)
-            made = await run_scan(self.store.snapshot(), timed, about=about)
+            made = await run_scan_in_thread_if_large(self.store.snapshot(), timed, about=about)
             await self.releases.commit(made.commits, request_id if made.is_new else idle_id)
             return made
 
@@ -359,7 +367,9 @@ class StackCalls(ServiceCalls):
                     if progress.outcome == control.OUTCOME_CONVERGED:
                         yield shown_progress(snapshot, service, progress)
 
-        found = await run_scan(self.store.snapshot(), lambda each: fitting(converged(each), len(release.services)))
+        found = await run_scan_in_thread_if_large(
+            self.store.snapshot(), lambda each: fitting(converged(each), len(release.services))
+        )
         return control.ReleaseProgress(
             release=without_hidden_fields(release, listed=True), is_new=is_new, converged=found
         )
@@ -378,12 +388,12 @@ def _prepared(
 ) -> tuple[Stack, list[str], control.CheckStackRequest]:
     """Returns the stack as it would be deployed, warnings, and the request that checks its plan. Raises SwarmError."""
     if caller.followed_stack:
-        admit_release(snapshot, caller, request)
+        check_and_fill_git_deploy_request(snapshot, caller, request)
     stack = load_stack(snapshot, request.name, request.contents)
     _check_request(snapshot, request, stack)
     for spec in stack.services:
         take_labels(spec)
-    stack, warnings = prepare_stack(snapshot, request, stack)
+    stack, warnings = check_and_isolate_stack(snapshot, request, stack)
     planned = plan(stack, current_objects(snapshot), prune=bool(request.pruning))
     refuse(planned.refusals, NOTHING_DEPLOYED)
     return stack, warnings, check_request(stack, planned, b"")

@@ -113,7 +113,7 @@ class UsersService(UsersServicer):
 
         def decide(snapshot: Snapshot) -> list[Change]:
             held = [credentials.guard_against_revocation(snapshot, parent.id, now)] if parent else []
-            return [*held, *credentials.add(snapshot, new, now)]
+            return [*held, *credentials.store_credential_and_drop_expired(snapshot, new, now)]
 
         await self.transactions.update(decide)
         return users.TokenResponse(token=token, expires_at=new.expires_at)
@@ -129,7 +129,9 @@ class UsersService(UsersServicer):
         )
 
     async def ListAccess(self, request: users.ListAccessRequest, context: object) -> users.ListAccessResponse:
-        return users.ListAccessResponse(users=credentials.access_of_users(await self._read(), self.clock.wall()))
+        return users.ListAccessResponse(
+            users=credentials.credential_kinds_and_last_logins(await self._read(), self.clock.wall())
+        )
 
     async def RevokeCredentials(self, request: users.RevokeCredentialsRequest, context: object) -> users.LogOutResponse:
         snapshot = await self._read()

@@ -14,10 +14,10 @@ from orchestrator.api.volumes.promotion import advice_without_primary, is_manage
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.node_filters import Refusals, all_node_requirements, explain_unsuitable_node
 from orchestrator.core.queries.tallies import tally_node
-from orchestrator.core.queries.volumes import volume_named, volume_pins_tasks
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder, volume_pins_tasks
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import conflict_on, contents_reported_by, nodes_reporting_volume
+from orchestrator.core.volumes.contents import contents_conflict_on_node, contents_reported_by, nodes_reporting_volume
 from orchestrator.core.volumes.directories import pinning_directories_on
 from orchestrator.core.volumes.groups import GroupedVolume, MoveGroup, is_superseded_on_node
 from orchestrator.core.volumes.primary_nodes import command_to_allow_node, describe_lost_primary, is_primary_lost
@@ -29,7 +29,7 @@ from orchestrator.features.findings.storage.remedies import volume_recovery_comm
 
 def holder_of(snapshot: Snapshot, users: VolumeSlotIndex, name: str) -> Node:
     """The one node that has the volume of this name. Raises NotFound, FailedPrecondition."""
-    volume = volume_named(snapshot, name)
+    volume = stored_volume_or_placeholder(snapshot, name)
     if not volume_pins_tasks(snapshot, name, (each.spec for each in users.mounts(name))):
         raise FailedPrecondition(f'volume "{name}" is a cache, or has options or a plugin, so it never moves')
     check_not_global(snapshot, name)
@@ -58,7 +58,7 @@ def _with_files(snapshot: Snapshot, name: str) -> set[str]:
 
 def ready_source(snapshot: Snapshot, name: str, node_id: str, user: Service | None) -> Node:
     """The node from which a volume can move. Raises FailedPrecondition if the node is lost, or has lost the volume."""
-    volume = copy_of(snapshot.volumes.on_node(name, node_id) or volume_named(snapshot, name))
+    volume = copy_of(snapshot.volumes.on_node(name, node_id) or stored_volume_or_placeholder(snapshot, name))
     volume.home.node_id = node_id
     if is_primary_lost(snapshot, volume):
         if user is None or is_managed(snapshot, name):
@@ -105,8 +105,8 @@ def _check_free(snapshot: Snapshot, node: Node, member: GroupedVolume) -> None:
         raise FailedPrecondition(
             f'volume "{name}" is missing on {node_name(node)}; `swarmctl status` says how to continue'
         )
-    if member.cause and (conflict := conflict_on(snapshot, name, node)):
-        remedy = volume_recovery_commands(snapshot, volume_named(snapshot, name))
+    if member.cause and (conflict := contents_conflict_on_node(snapshot, name, node)):
+        remedy = volume_recovery_commands(snapshot, stored_volume_or_placeholder(snapshot, name))
         raise FailedPrecondition(f'volume "{name}" {conflict}; choose its contents: {remedy}')
     services = {user.service.id for user in member.users} if member.cause == control.STAY_CAUSE_LINKED else set()
     if bound := sorted(

@@ -28,7 +28,7 @@ from orchestrator.core.queries.lookup import find_node, find_service, find_task,
 from orchestrator.core.queries.node_filters import Refusals, all_node_requirements, explain_unsuitable_node
 from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, grace_period_of, stopping_tasks_on
 from orchestrator.core.queries.tallies import tally_node
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_live, is_wanted
 from orchestrator.core.store.tables import node_name
@@ -219,7 +219,7 @@ def _source_of(
         raise FailedPrecondition(
             f"volume {name} cannot move: only .Task.Slot and .Service.Name may be placeholders in its name"
         )
-    volume = snapshot.volumes.in_slot(name, service.spec.name, slot) or volume_named(snapshot, name)
+    volume = snapshot.volumes.in_slot(name, service.spec.name, slot) or stored_volume_or_placeholder(snapshot, name)
     own = (
         user.node_id for user in users.slots_of_volume(name) if user.service.id == service.id and slot in (0, user.slot)
     )

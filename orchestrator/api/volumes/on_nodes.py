@@ -28,7 +28,7 @@ from orchestrator.api.nodes.agents import call_agent
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.api.volumes.checks import check_dispensable
 from orchestrator.api.volumes.emptiness import empty_volumes
-from orchestrator.core.objects.backups import volume_with_backups
+from orchestrator.core.objects.backups import find_volume_with_backup_plan
 from orchestrator.core.objects.in_use import check_removable
 from orchestrator.core.queries.lookup import find_node, name_of_task
 from orchestrator.core.queries.standby import may_belong_to_original_swarm
@@ -40,9 +40,9 @@ from orchestrator.core.volumes.contents import contents_on_node, known_contents
 from orchestrator.core.volumes.dependents import describe_dependents_at_risk
 from orchestrator.core.volumes.emptying import VolumeReplacement
 from orchestrator.core.volumes.leftovers import nodes_with_removable_leftovers
-from orchestrator.core.volumes.patterns import follows_pattern, pattern_for
+from orchestrator.core.volumes.patterns import has_only_pattern_settings, pattern_for
 from orchestrator.core.volumes.primary_nodes import (
-    copies_of,
+    complete_copies_of,
     is_missing_on_primary,
     is_primary_lost,
     services_using_volume,
@@ -207,7 +207,7 @@ class NodeVolumes:
         if start.restore and not start.staged:
             check_volume_unused(snapshot, node, start.name, ", or add --restart")
         if start.backup_id:
-            source = volume_with_backups(snapshot, start.backup_of or start.name)
+            source = find_volume_with_backup_plan(snapshot, start.backup_of or start.name)
             start.repository.CopyFrom(backup_repository(snapshot, source.spec.backups, source.spec.name))
             counts = source.home.node_id in ("", node.id) or source.home.conflict or is_primary_lost(snapshot, source)
             start.apart = source.spec.name != start.name or not counts
@@ -223,7 +223,7 @@ class NodeVolumes:
         self, snapshot: Snapshot, request: control_pb2.ListBackupsRequest, own_id: str
     ) -> control_pb2.ListBackupsResponse:
         """Lists the backups in the volume's repository through a node. `own_id`: this manager's node. Raises SwarmError."""
-        volume = volume_with_backups(snapshot, request.volume)
+        volume = find_volume_with_backup_plan(snapshot, request.volume)
         is_away = is_primary_lost(snapshot, volume) or may_belong_to_original_swarm(
             snapshot, snapshot.nodes[volume.home.node_id]
         )
@@ -312,7 +312,7 @@ class NodeVolumes:
 
 def _check_may_read_backups(snapshot: Snapshot, node: types_pb2.Node, start: control_pb2.VolumeTransfer.Start) -> None:
     """Raises InvalidArgument if only its own report would get a worker the secret of the backups."""
-    source = volume_with_backups(snapshot, start.backup_of or start.name)
+    source = find_volume_with_backup_plan(snapshot, start.backup_of or start.name)
     is_trusted = node.role == types_pb2.NODE_ROLE_MANAGER or node.id in (source.home.node_id, source.backup.node_id)
     if not is_trusted and (node.id, start.name) not in tasks_by_node_and_volume(snapshot, node.id):
         raise InvalidArgument(
@@ -323,7 +323,7 @@ def _check_may_read_backups(snapshot: Snapshot, node: types_pb2.Node, start: con
 
 def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.VolumeSummary:
     summary = control_pb2.VolumeSummary(id=volume.id, spec=volume.spec)
-    if follows_pattern(volume) and snapshot.table(kinds.VOLUME_PATTERN).by_name(volume.model.name):
+    if has_only_pattern_settings(volume) and snapshot.table(kinds.VOLUME_PATTERN).by_name(volume.model.name):
         summary.pattern = volume.model.name
     if volume.home.node_id:
         summary.home.CopyFrom(volume.home)
@@ -333,7 +333,7 @@ def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.Volume
                 snapshot, services_using_volume(snapshot, volume)
             ).strip()
         summary.froze.CopyFrom(volume_report_of(snapshot.nodes.get(volume.home.node_id), volume).froze)
-        for copy in copies_of(snapshot, volume):
+        for copy in complete_copies_of(snapshot, volume):
             comparison = copy.held.comparison
             summary.copies.add(
                 node_id=copy.node.id,

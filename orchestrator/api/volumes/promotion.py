@@ -18,7 +18,7 @@ from orchestrator.api.volumes.checks import check_not_global, check_ready
 from orchestrator.api.volumes.releasing import places_named, release
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.lookup import find, find_node
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.scheduler.empty_volumes import node_for_empty_volume
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
@@ -28,7 +28,7 @@ from orchestrator.core.volumes.dependents import describe_dependents_at_risk
 from orchestrator.core.volumes.primary_nodes import (
     best_reachable_copy,
     commands_to_allow_node_for_volume,
-    copies_of,
+    complete_copies_of,
     create_or_update,
     default_copy_to_promote,
     is_missing_on_primary,
@@ -63,7 +63,7 @@ def promote(
     if releases_slots(snapshot, request):
         return release(snapshot, request, _places(snapshot, request.reference))
     name = request.reference.rpartition(":")[2]
-    volume = volume_named(snapshot, name)
+    volume = stored_volume_or_placeholder(snapshot, name)
     if (
         request.empty
         and not request.node
@@ -87,7 +87,7 @@ def releases_slots(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest
     places = _places(snapshot, request.reference)
     if not places or places[0].data.kind != types_pb2.SlotData.KIND_VOLUME:
         return bool(places)
-    volume = volume_named(snapshot, places[0].data.name)
+    volume = stored_volume_or_placeholder(snapshot, places[0].data.name)
     return (request.empty or ":" in request.reference) and not (
         volume.home.node_id or do_all_tasks_share_files(snapshot, volume)
     )
@@ -116,7 +116,7 @@ def _promote_volume(
     node = _node_to_promote(snapshot, volume, request)
     check_ready(node)
     found = known_contents(snapshot, name, also=node.id)
-    copies, has_copy = copies_of(snapshot, volume), contents_on_node(found, node.id, own=False) is not None
+    copies, has_copy = complete_copies_of(snapshot, volume), contents_on_node(found, node.id, own=False) is not None
     is_own = not request.empty and (request.own or not has_copy)
     is_kept_copy = any(copy.node.id == node.id for copy in copies)
     if (request.empty and (request.own or is_kept_copy)) or (is_own and not contents_on_node(found, node.id, own=True)):
@@ -136,7 +136,7 @@ def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -
     """The volume's object, or a new one. Raises NotFound, and FailedPrecondition if there is nothing to choose from."""
     name = request.reference
     if not is_managed(snapshot, name):
-        volume = volume_named(snapshot, name)
+        volume = stored_volume_or_placeholder(snapshot, name)
         is_known = known_contents(snapshot, name) or (request.empty and slot_locations_of_volume(snapshot, name))
         if (request.node or request.empty) and is_known:
             new = types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER), model=types_pb2.VolumeSpec())
@@ -218,7 +218,9 @@ def _promoted_together(
     ):
         restore = swarmctl("volume restore --restart --node {} {}", node_reference(snapshot, node), other)
         empty = swarmctl("volume promote --empty --node {} {}", node_reference(snapshot, node), other)
-        others = describe_dependents_at_risk(snapshot, services_using_volume(snapshot, volume_named(snapshot, other)))
+        others = describe_dependents_at_risk(
+            snapshot, services_using_volume(snapshot, stored_volume_or_placeholder(snapshot, other))
+        )
         raise FailedPrecondition(
             f'the tasks of volume "{name}" also need "{other}", which has no copy; {others}'
             f"{'First' if others else 'first'} restore it: {restore} < ARCHIVE, or give it up: {empty}"
@@ -247,7 +249,7 @@ def is_managed(snapshot: Snapshot, name: str) -> bool:
 
 def advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     """Like `volume_recovery_commands`, for a volume that has no copies or backups and was never moved."""
-    unpin = commands_to_unpin(snapshot, [service], *_last_node(snapshot, volume_named(snapshot, name)))
+    unpin = commands_to_unpin(snapshot, [service], *_last_node(snapshot, stored_volume_or_placeholder(snapshot, name)))
     empty = unpin + swarmctl("volume promote --empty {}", name)
     restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name)
     commands = empty if quorum_of(service.spec) else f"{restore}, or without a backup: {empty}"

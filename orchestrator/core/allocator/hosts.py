@@ -47,7 +47,7 @@ def _parse_network(text: str) -> ipaddress.IPv4Network | None:
         return None
 
 
-def first_node_in_subnet(
+def oldest_node_in_subnet(
     subnet: ipaddress.IPv4Network, nodes: Iterable[Node]
 ) -> tuple[Node, ipaddress.IPv4Address] | None:
     """Of the nodes with a host address in `subnet`, the one that joined first, and that address."""

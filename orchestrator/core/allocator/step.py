@@ -41,7 +41,7 @@ from orchestrator.core.queries.team_rules import limits_for, set_limits
 from orchestrator.core.store import Change, Decision, Kind, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.decisions import Waiting, set_waiting_reason
 from orchestrator.core.store.faults import STRICT, Faults
-from orchestrator.core.store.states import is_confirmed_stopped, needs_old_address
+from orchestrator.core.store.states import is_confirmed_stopped, waits_for_predecessors_address
 from orchestrator.core.store.task_table import slot_key
 
 TAKES_OLD_ADDRESS = "; it gets that of the old task"  # ends the status message
@@ -58,7 +58,11 @@ def step(
     allocation = _Allocation(snapshot, now, rotation)
     new = [task for task in snapshot.tasks.unplaced() if task.status.state == TASK_STATE_NEW]
     new.sort(key=lambda task: (task.service_id, task.slot, task.id))
-    successors = {task.id: task for task in new if needs_old_address(task) and not _predecessors(snapshot, task)}
+    successors = {
+        task.id: task
+        for task in new
+        if waits_for_predecessors_address(task) and not _predecessors_holding_addresses(snapshot, task)
+    }
 
     def add_changes(kind: Kind[Any] | None, id_: str, steps: Iterable[Change]) -> None:
         with faults.guard(STEP, kind, id_):
@@ -78,7 +82,7 @@ def step(
     return Decision(tuple(changes))
 
 
-def _predecessors(snapshot: Snapshot, task: Task) -> list[Task]:
+def _predecessors_holding_addresses(snapshot: Snapshot, task: Task) -> list[Task]:
     """The other tasks of the slot that may still run and so hold their addresses.
 
     Tasks on a node that is not ready are left out, because that node cannot confirm that they have stopped.
@@ -260,7 +264,7 @@ class _Allocation:
             yield from self._record_why_waiting(task, self._why_no_address(task, full))
             return
         allocated = copy_of(task)
-        if needs_old_address(task) and not _predecessors(self.snapshot, task):
+        if waits_for_predecessors_address(task) and not _predecessors_holding_addresses(self.snapshot, task):
             allocated.stop_first_reason = task.status.message.removesuffix(TAKES_OLD_ADDRESS)
         allocated.ClearField("team_limits")
         allocated.MergeFrom(template.common)
@@ -277,7 +281,11 @@ class _Allocation:
 
     def _why_no_address(self, task: Task, full: Sequence[Network]) -> Waiting:
         """The status of a task that gets no address in the `full` networks. It says if its predecessor can free them all."""
-        held = {one.network_id for other in _predecessors(self.snapshot, task) for one in other.attachments}
+        held = {
+            one.network_id
+            for other in _predecessors_holding_addresses(self.snapshot, task)
+            for one in other.attachments
+        }
         lacking = [network for network in full if network.id not in held]
         message = f'network "{(lacking or full)[0].spec.name}" has no free address'
         return Waiting(message) if lacking else Waiting(message + TAKES_OLD_ADDRESS, TASK_CAUSE_TAKES_OLD_ADDRESS)

@@ -55,7 +55,7 @@ def change_started_at(service: Service) -> float:
     return seconds_of((service.canary if service.HasField("canary") else service.update_status).started_at)
 
 
-def sampled_new_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
+def new_tasks_to_scrape(snapshot: Snapshot, service: Service) -> list[Task]:
     """The new tasks that Prometheus must scrape before the update can pass.
 
     These are the oldest task and the newest ones, at most MAX_SAMPLED in all."""
@@ -113,7 +113,7 @@ def _second_scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[
     """For each new task, the time by which Prometheus had scraped twice since that task started.
 
     The time is infinite if that has not happened yet."""
-    tasks = sampled_new_tasks(snapshot, service)
+    tasks = new_tasks_to_scrape(snapshot, service)
     if has_scrape_label(service):
         return [scraped.get(task.id, inf) for task in tasks] or [inf]
     # Other services export the metrics, so assume that they are scraped on time.

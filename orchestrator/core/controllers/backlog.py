@@ -245,7 +245,7 @@ def _is_routine_task_start(snapshot: Snapshot, change: ObjectChange) -> bool:
 
 def _may_affect_scheduling(change: ObjectChange) -> bool:
     """Whether a change of a node can affect decisions: its state, availability, role, labels, platform or drivers differ."""
-    return _scheduling_attributes(change.old) != _scheduling_attributes(change.new)
+    return _node_fields_for_scheduling(change.old) != _node_fields_for_scheduling(change.new)
 
 
 def _may_affect_mesh(change: ObjectChange) -> bool:
@@ -280,7 +280,7 @@ def _swarm_or_team_spec(obj: object) -> ClusterSpec | TeamSpec | None:
     return obj.spec if isinstance(obj, Cluster | Team) else None
 
 
-def _scheduling_attributes(obj: object) -> Sequence[object] | None:
+def _node_fields_for_scheduling(obj: object) -> Sequence[object] | None:
     if not isinstance(obj, Node):
         return None
     description = obj.description

@@ -28,7 +28,7 @@ from orchestrator.core.controllers.service_view import NodeCondition, ServiceSta
 from orchestrator.core.controllers.slots import reconcile_slot
 from orchestrator.core.controllers.updates import update_failure_in_slots
 from orchestrator.core.queries.update_status import set_update_status
-from orchestrator.core.services.alert_watch import advance_alert_watch
+from orchestrator.core.services.alert_watch import start_or_time_out_alert_watch
 from orchestrator.core.services.update_defaults import effective_failure_action
 from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.core.store.states import is_serving
@@ -94,7 +94,7 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
 def _advance_wait_for_alert_verdict(view: ServiceView) -> Decision:
     """Begins or continues the wait until the stack's alerts pass or fail the canary. All its tasks must be serving."""
     changed = copy_of(view.service)
-    deadline = advance_alert_watch(view.snapshot, changed, view.now)
+    deadline = start_or_time_out_alert_watch(view.snapshot, changed, view.now)
     return Decision(() if changed == view.service else (Update(changed),), deadline)
 
 

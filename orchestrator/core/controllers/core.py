@@ -325,7 +325,7 @@ class ControlCore:
                 parts[guard] = decision.changes
                 _set_wake_time(self.backlog.node_wakes, node_id, decision.wake_at)
         room, of_members = MAX_ADDED, snapshot  # a member must see what this round has decided for the others
-        for service_id in sorted(services, key=lambda id_: (self._is_large_service(snapshot, id_), id_)):
+        for service_id in sorted(services, key=lambda id_: (self._has_many_replicas(snapshot, id_), id_)):
             if not room:
                 self.backlog.services.add(service_id)  # it may lack replicas, and no event would trigger another round
             with (guard := self.faults.guard(STEP, kinds.SERVICE, service_id)):
@@ -357,7 +357,7 @@ class ControlCore:
             self._dependent[service_id] = awaited.id
         return decision.changes
 
-    def _is_large_service(self, snapshot: Snapshot, service_id: str) -> bool:
+    def _has_many_replicas(self, snapshot: Snapshot, service_id: str) -> bool:
         """Whether the service has more than MAX_ADDED replicas.
 
         Large services come last in a round, so that small ones do not wait for them."""

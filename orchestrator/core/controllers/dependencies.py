@@ -57,7 +57,7 @@ def unmet_dependency(snapshot: Snapshot, service: Service, now: float) -> Servic
         if other is None:
             continue
         if is_helm_post_hook(service) and not is_job(other.spec):
-            if not _may_helm_hook_run_after(snapshot, other, now):
+            if not _may_helm_hook_stop_waiting_for(snapshot, other, now):
                 return dependency
         elif not _does_dependency_meet_condition(snapshot, other, met, now):
             return dependency
@@ -77,7 +77,7 @@ def is_helm_post_hook(service: Service) -> bool:
     return any(phase.startswith("post-") for phase in phases_of(service.spec))
 
 
-def _may_helm_hook_run_after(snapshot: Snapshot, workload: Service, now: float) -> bool:
+def _may_helm_hook_stop_waiting_for(snapshot: Snapshot, workload: Service, now: float) -> bool:
     """Whether a Helm hook may stop waiting for the service `workload`, because that is healthy or makes no progress.
 
     The hook must not wait for ever, because the workload may become ready only after the hook has run."""

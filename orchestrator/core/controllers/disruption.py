@@ -46,7 +46,7 @@ from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.services.update_defaults import (
     active_update_config,
     advice_to_set_parallelism,
-    follows_rollback_settings,
+    is_rollback_running_or_paused,
 )
 from orchestrator.core.services.verdicts import task_failing_update
 from orchestrator.core.store import Snapshot, earliest
@@ -57,7 +57,7 @@ from orchestrator.core.store.states import (
     is_stuck,
     is_unplaceable,
     is_wanted,
-    needs_old_address,
+    waits_for_predecessors_address,
 )
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.primary_nodes import volumes_with_primary
@@ -127,7 +127,7 @@ class DisruptionBudget:
     reboots_node: bool = False  # and it cannot stop them in turn
     _member_health: list[MemberHealth] | None = field(default=None, init=False)
 
-    def try_stop_task(self, task: Task) -> bool:
+    def try_reserve_stop(self, task: Task) -> bool:
         """Returns whether the task may stop now. If so, later calls treat its slot as out of service."""
         if self.blocking_slots(task):
             return False
@@ -144,7 +144,7 @@ class DisruptionBudget:
             return self._blocking_quorum_members(task)
         found = [
             BlockingSlot(name_of_task(each), _will_stay_down(self.state, each))
-            for each in self._blocking_replicas(task)
+            for each in self._tasks_using_up_parallelism(task)
         ]
         return found or self._blocking_slots_with_volumes(task)
 
@@ -208,7 +208,7 @@ class DisruptionBudget:
             return []
         return [BlockingSlot(each.member.name, False, each.is_healthy) for each in others]
 
-    def _blocking_replicas(self, task: Task) -> list[Task]:
+    def _tasks_using_up_parallelism(self, task: Task) -> list[Task]:
         """The newest task of each slot that is out of service, if these slots use up the update's parallelism.
 
         Empty if `task` may stop."""
@@ -346,7 +346,7 @@ def _describe_waiting_operation(state: ServiceState, slot: Slot, *, has_quorum: 
     old, new = (slot.older or slot.current)[-1], slot.newest  # global tasks and moving volumes have no successor
     if _is_on_drained_node(state.snapshot, old):
         return f"the drain of {state.snapshot.nodes.name_of(old.node_id)}"
-    if new.status.state == new.desired_state == TASK_STATE_READY or needs_old_address(new):
+    if new.status.state == new.desired_state == TASK_STATE_READY or waits_for_predecessors_address(new):
         if has_quorum and not state.is_outdated(old):
             return "the move"
         return "the rollback" if state.is_rolling_back else "the update"
@@ -363,7 +363,7 @@ def quorum_repair_advice(state: ServiceState, missing: str) -> str:
     own = [each for each in health_of_members(state) if each.member.service.id == service.id]
     count = 1 + sum(not each.is_healthy for each in own)
     parallelism = count if count > (active_update_config(service).parallelism or 1) else None
-    in_rollback = follows_rollback_settings(service)
+    in_rollback = is_rollback_running_or_paused(service)
     command = swarmctl(
         "service update --detach --no-resolve-image? --label-add {} --update-parallelism {} --rollback-parallelism {} {}",
         not service.spec.task.container.image_digest,  # a digest would begin another update

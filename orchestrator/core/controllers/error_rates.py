@@ -30,7 +30,7 @@ class ErrorRate(NamedTuple):
     def without(self, part: ErrorRate) -> ErrorRate:
         return ErrorRate(max(0, self.errors - part.errors), max(0, self.requests - part.requests))
 
-    def exceeds(self, old: ErrorRate) -> bool:
+    def exceeds_by_margin(self, old: ErrorRate) -> bool:
         """Whether this error rate is at least 5 percentage points above `old`.
 
         Compared with `old`, its share of errors must also have doubled, or its share of successes must have halved."""
@@ -38,7 +38,7 @@ class ErrorRate(NamedTuple):
 
     def is_clearly_above(self, old: ErrorRate) -> bool:
         """Whether this error rate exceeds the `old` one, with so many errors that chance cannot explain them."""
-        return self.errors >= MIN_ERRORS and self.exceeds(old) and p_value(self, old) < SIGNIFICANCE
+        return self.errors >= MIN_ERRORS and self.exceeds_by_margin(old) and p_value(self, old) < SIGNIFICANCE
 
     def __str__(self) -> str:
         return f"{self.errors} of {self.requests} ({round(100 * self.share, 1):g} %)"

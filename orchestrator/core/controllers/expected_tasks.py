@@ -20,7 +20,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run
 
 
-def expected_tasks(snapshot: Snapshot, service: Service) -> int:
+def expected_task_count(snapshot: Snapshot, service: Service) -> int:
     """How many tasks the service should have running.
 
     For a job, these are the tasks of its last run that have not completed."""

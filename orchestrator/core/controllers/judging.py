@@ -99,7 +99,7 @@ def due_error_rate_check(snapshot: Snapshot, service: Service, now: float) -> Er
     serving = [task for task in snapshot.tasks_except_on_silent_nodes(service.id) if is_serving(task)]
     monitor = monitor_period(service.spec.update)
     ages = {task.id: now - seconds_of(task.status.recorded_at) for task in serving}
-    new, has_old_pods = _find_new_task_ids(snapshot, service, state)
+    new, has_old_pods = _new_task_ids_and_has_old_sidecars(snapshot, service, state)
     due = [task for task in serving if task.id in new and ages[task.id] >= min(monitor, INTERVAL)]
     tasks = [task for task in due if is_error_rate_measurable(service, task) and _needs_error_rate_check(state, task)]
     if not tasks:
@@ -137,7 +137,9 @@ def _may_errors_have_other_cause(snapshot: Snapshot, service: Service, front_id:
     return not has_baseline or any(map(_is_updating, others)) or now < stack_recovered_at(snapshot, stack, began)
 
 
-def _find_new_task_ids(snapshot: Snapshot, service: Service, state: ServiceState) -> tuple[frozenset[str], bool]:
+def _new_task_ids_and_has_old_sidecars(
+    snapshot: Snapshot, service: Service, state: ServiceState
+) -> tuple[frozenset[str], bool]:
     """The ids of the tasks that have the new revision and the new sidecars.
 
     Also returns whether other tasks have the new revision but old sidecars."""
@@ -193,14 +195,14 @@ def error_rate_failures(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraff
     excuses = list(_other_baseline_rates(trial, traffic))
 
     def is_clearly_worse_than_old(rate: ErrorRate, recent: ErrorRate) -> bool:
-        is_unexplained = all(map(rate.exceeds, excuses)) and not _have_errors_subsided(recent, usual)
+        is_unexplained = all(map(rate.exceeds_by_margin, excuses)) and not _have_errors_subsided(recent, usual)
         return trial.has_share and is_unexplained and rate.is_clearly_above(usual)
 
     whole, recent = _rate_of_new_tasks(trial, traffic.during), _rate_of_new_tasks(trial, traffic.recent)
     found, all_worse = {}, is_clearly_worse_than_old(whole, recent)
     for task in trial.tasks:
         own, recent = (ErrorRate.of(window.tasks.get(task.id)) for window in (traffic.during, traffic.recent))
-        if (all_worse and own.exceeds(usual)) or is_clearly_worse_than_old(own, recent):
+        if (all_worse and own.exceeds_by_margin(usual)) or is_clearly_worse_than_old(own, recent):
             rate, when = whole if all_worse else own, "" if trial.old_serve else " before"
             found[task.id] = f"5xx responses: {rate} from the new revision, {usual} from the old one{when}"
     return found
@@ -214,8 +216,8 @@ def _failures_by_frontend_errors(trial: ErrorRateCheck, traffic: TimeWindows[Ser
         _rate_of_new_tasks(trial, window) for window in (traffic.recent, traffic.during, traffic.lately)
     )
     usual = _baseline_rate(trial, traffic)
-    is_new = not trial.old_serve or during.exceeds(lately.without(during))
-    lasts = recent.exceeds(usual) or (trial.old_serve and recent.requests < ENOUGH_REQUESTS)
+    is_new = not trial.old_serve or during.exceeds_by_margin(lately.without(during))
+    lasts = recent.exceeds_by_margin(usual) or (trial.old_serve and recent.requests < ENOUGH_REQUESTS)
     if not (lasts and is_new and during.is_clearly_above(usual)):
         return {}
     return {
@@ -238,12 +240,14 @@ def _task_ids_needing_more_requests(trial: ErrorRateCheck, traffic: TimeWindows[
         rate_of_due_tasks(traffic.recent),
         _baseline_rate(trial, traffic),
     )
-    looks_bad = during.share >= SUSPICIOUS and during.exceeds(usual) and not _have_errors_subsided(recent, usual)
+    looks_bad = (
+        during.share >= SUSPICIOUS and during.exceeds_by_margin(usual) and not _have_errors_subsided(recent, usual)
+    )
     return trial.extendable if looks_bad else frozenset()
 
 
 def _have_errors_subsided(recent: ErrorRate, usual: ErrorRate) -> bool:
-    return recent.requests >= ENOUGH_REQUESTS and not recent.exceeds(usual)
+    return recent.requests >= ENOUGH_REQUESTS and not recent.exceeds_by_margin(usual)
 
 
 def _baseline_rate(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> ErrorRate:

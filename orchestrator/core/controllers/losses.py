@@ -31,7 +31,7 @@ def are_most_nodes_silent(silent: int, nodes: int) -> bool:
 
 
 def _silent_nodes(snapshot: Snapshot) -> list[Node]:
-    return list(filter(is_silent, (snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_DOWN))))
+    return list(filter(is_silent, (snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in_state(NODE_STATE_DOWN))))
 
 
 def replacements_paused_until(snapshot: Snapshot, now: float) -> float:
@@ -42,7 +42,7 @@ def replacements_paused_until(snapshot: Snapshot, now: float) -> float:
     epoch = (snapshot.cluster or Cluster()).restored_epoch
     since = (seconds_of(node.status.since) for node in _silent_nodes(snapshot) if node.status.epoch == epoch)
     recent = sorted(at for at in since if abs(now - at) < MAX_REPLACEMENT_PAUSE)
-    nodes = len(recent) + len(snapshot.nodes.ids_in(NODE_STATE_READY))
+    nodes = len(recent) + len(snapshot.nodes.ids_in_state(NODE_STATE_READY))
     for index, at in enumerate(recent):
         if are_most_nodes_silent(bisect_right(recent, at + SIMULTANEOUS_WITHIN) - index, nodes):
             return min(at, now) + MAX_REPLACEMENT_PAUSE
@@ -64,7 +64,10 @@ class ReplacementBudget:
         """Sets the limit on replacements from the number of lost nodes, refills the tokens, and records which nodes are down.
 
         Called before each round of the control loop. `now` is the wall-clock time."""
-        down, ready = len(snapshot.nodes.ids_in(NODE_STATE_DOWN)), len(snapshot.nodes.ids_in(NODE_STATE_READY))
+        down, ready = (
+            len(snapshot.nodes.ids_in_state(NODE_STATE_DOWN)),
+            len(snapshot.nodes.ids_in_state(NODE_STATE_READY)),
+        )
         self.paced = down > 1 and down >= MASS_LOSS_SHARE * len(snapshot.nodes)
         self.rate = max(PACED_RATE, float(ready))
         self.tokens = min(self.rate, self.tokens + max(0.0, now - self.filled_at) * self.rate)

@@ -93,7 +93,7 @@ def _is_replacement_under_way(state: ServiceState, member: QuorumMember) -> bool
     wanted = [task for task in member.tasks if is_wanted(task)]
     if any(not is_wanted(task) and not state.has_released_slot(task) for task in member.tasks):
         return True
-    if any(home.next_node_id and home.HasField("leaving_since") for home in _primaries_of_volumes(state, member)):
+    if any(home.next_node_id and home.HasField("leaving_since") for home in _volume_homes_of_member(state, member)):
         return True
     return any(
         task.status.state < types.TASK_STATE_RUNNING
@@ -103,7 +103,7 @@ def _is_replacement_under_way(state: ServiceState, member: QuorumMember) -> bool
     )
 
 
-def _primaries_of_volumes(state: ServiceState, member: QuorumMember) -> list[types.VolumeHome]:
+def _volume_homes_of_member(state: ServiceState, member: QuorumMember) -> list[types.VolumeHome]:
     volumes = volumes_with_primary(state.snapshot, state.spec_with_sidecars, state.service.spec.name, member.slot)
     return [volume.home for volume in volumes]
 
@@ -116,7 +116,7 @@ def _member_blocks_others_until(state: ServiceState, member: QuorumMember) -> fl
     stopped = (each for each in member.tasks if each.status.state == types.TASK_STATE_SHUTDOWN and has_run(each))
     steps = [
         *(each.status.recorded_at for each in stopped),
-        *(home.since for home in _primaries_of_volumes(state, member)),
+        *(home.since for home in _volume_homes_of_member(state, member)),
     ]
     ends = [seconds_of(step) + SETTLE_TIME for step in steps]
     if task is not None:

@@ -4,7 +4,7 @@ from swarm.v1.control_pb2 import OUTCOME_OVERTAKEN, OUTCOME_ROLLED_BACK
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, UpdateStatus
 
 from orchestrator.core.controllers.progress import RolloutProgress, measure_rollout
-from orchestrator.core.queries.update_status import is_automatic_rollback, was_rolled_back
+from orchestrator.core.queries.update_status import has_completed_automatic_rollback, is_automatic_rollback
 from orchestrator.core.services.edits import TrackedChange
 from orchestrator.core.store import Snapshot
 
@@ -22,6 +22,10 @@ def measure_own_change(snapshot: Snapshot, own: TrackedChange, before: UpdateSta
             return RolloutProgress(
                 OUTCOME_ROLLED_BACK, ": ".join(filter(None, (sentence, service.update_status.reason)))
             )
-    elif (own.settings or own.later) and was_rolled_back(service) and before.state != UPDATE_STATE_ROLLBACK_STARTED:
+    elif (
+        (own.settings or own.later)
+        and has_completed_automatic_rollback(service)
+        and before.state != UPDATE_STATE_ROLLBACK_STARTED
+    ):
         before = service.update_status  # the change of another user has failed
     return measure_rollout(snapshot, service, before, now)

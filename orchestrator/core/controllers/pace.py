@@ -22,7 +22,7 @@ from orchestrator.core.services.update_defaults import (
     seconds_before_replacing,
 )
 from orchestrator.core.store import earliest
-from orchestrator.core.store.states import is_ended, is_healthy, needs_old_address
+from orchestrator.core.store.states import is_ended, is_healthy, waits_for_predecessors_address
 
 VERDICT_TIMEOUT = 10.0  # seconds after the monitor period for which an update waits for the check of the 5xx rate
 
@@ -59,10 +59,10 @@ class HandoverLimiter:
     _settling: list[float] = field(default_factory=list)  # when the delay after each earlier replacement ends
 
     @cached_property
-    def disruptions(self) -> DisruptionBudget:
+    def disruption_budget(self) -> DisruptionBudget:
         return DisruptionBudget(self.state, self.state.keys, self.state.idle)
 
-    def try_hand_over(self, old: Task, new: Task) -> bool:
+    def try_reserve_handover(self, old: Task, new: Task) -> bool:
         """Returns whether `old` may stop now, so that `new` can start. If so, later calls treat the slot as in handover.
 
         With a new spec, as many slots change at the same time as the update allows. With the same spec, for example
@@ -83,7 +83,7 @@ class HandoverLimiter:
             busy, most = self._between + len(self._settling), effective_parallelism(config, slots)
         else:
             busy, most = self._between, max(1, slots - 1)
-        if serves_on_live_node(self.state, old) and (busy >= most or not self.disruptions.try_stop_task(old)):
+        if serves_on_live_node(self.state, old) and (busy >= most or not self.disruption_budget.try_reserve_stop(old)):
             self.next_at = earliest(self._settling)
             return False
         self._between += 1
@@ -97,7 +97,11 @@ class HandoverLimiter:
 
     def _is_in_handover(self, slot: Slot) -> bool:
         newest = slot.newest
-        may_start = newest.status.state >= TASK_STATE_READY or needs_old_address(newest) or newest.stop_first_reason
+        may_start = (
+            newest.status.state >= TASK_STATE_READY
+            or waits_for_predecessors_address(newest)
+            or newest.stop_first_reason
+        )
         if slot.older or is_ended(newest) or not may_start or is_healthy(newest):
             return False
         own = [task for task in slot.tasks if task.revision_id == newest.revision_id]

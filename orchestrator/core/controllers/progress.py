@@ -1,7 +1,7 @@
 """Measures the progress of a service after a change, up to its outcome. `services.verdicts` says what has failed.
 
 A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task exited
-with 0 and is not restarted, unless the service is a server, which should keep running (`expected_tasks`). A change has
+with 0 and is not restarted, unless the service is a server, which should keep running (`expected_task_count`). A change has
 converged when all slots have, no update is in progress, and the tasks have run for the monitor period. The monitor period
 catches processes that fail soon after their start. A change does not wait for *vacant* slots, which do not serve and fit no
 node (`disruption`). Its final message names the first such slot.
@@ -49,7 +49,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.canaries import canary_as_service
 from orchestrator.core.controllers.dependencies import describe_dependency_condition, unmet_dependency
 from orchestrator.core.controllers.disruption import find_lasting_block, is_slot_vacant
-from orchestrator.core.controllers.expected_tasks import expected_tasks
+from orchestrator.core.controllers.expected_tasks import expected_task_count
 from orchestrator.core.controllers.modes import Mode, mode_of
 from orchestrator.core.controllers.outages import is_job_task_lost_for_good
 from orchestrator.core.controllers.overlaps import is_replacement_waiting_for_stop, is_update_waiting_for_stop
@@ -62,7 +62,7 @@ from orchestrator.core.queries.closed_ports import has_route_to_closed_port
 from orchestrator.core.queries.pods import main_service_of, pod_of
 from orchestrator.core.queries.restarts import exited_by_itself, restart_at
 from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, is_slow_to_stop
-from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
+from orchestrator.core.queries.update_status import IN_PROGRESS, has_completed_automatic_rollback, is_paused
 from orchestrator.core.services import alert_watch
 from orchestrator.core.services.site_watch import describe_site_watch
 from orchestrator.core.services.update_defaults import is_urgent_rollback, monitor_period
@@ -88,7 +88,7 @@ class ServiceTaskCounts(NamedTuple):
     running: int
     healthy: int
     completed: int = 0  # and not restarted; of a job: in its last run
-    expected: int = 0  # see `expected_tasks`
+    expected: int = 0  # see `expected_task_count`
 
     @property
     def left(self) -> int:
@@ -107,7 +107,7 @@ class TaskCounter:
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
         self._lost: Counter[tuple[str, str]] = Counter()  # (service id, running or healthy): on nodes that are down
-        for node_id in snapshot.nodes.ids_in(NODE_STATE_DOWN):
+        for node_id in snapshot.nodes.ids_in_state(NODE_STATE_DOWN):
             for task in filter(is_live, snapshot.tasks.on_node(node_id)):
                 self._lost[task.service_id, "running"] += task.status.state == TASK_STATE_RUNNING
                 self._lost[task.service_id, "healthy"] += is_healthy(task)
@@ -122,14 +122,14 @@ class TaskCounter:
             running=running - self._lost[service.id, "running"],
             healthy=healthy - self._lost[service.id, "healthy"],
             completed=mode_of(service).completed_task_count(self._snapshot, service),
-            expected=expected_tasks(self._snapshot, service),
+            expected=expected_task_count(self._snapshot, service),
         )
 
     def canary_tasks(self, service: Service) -> list[Task]:
         """The running tasks of the service's canary, except on lost nodes. The other counts leave them out."""
         if not service.HasField("canary"):
             return []
-        lost = set(self._snapshot.nodes.ids_in(NODE_STATE_DOWN))
+        lost = set(self._snapshot.nodes.ids_in_state(NODE_STATE_DOWN))
         tasks = (task for task in self._snapshot.tasks.of_service(service.id) if task.canary and is_live(task))
         return [task for task in tasks if task.status.state == TASK_STATE_RUNNING and task.node_id not in lost]
 
@@ -137,12 +137,13 @@ class TaskCounter:
         """Why one of the service's tasks does not run, from its own status or that of its predecessor.
 
         Empty if no task reports a problem."""
-        troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.with_problems(service.id), key=_newest_first)
+        troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.with_problems(service.id), key=_newest_first_sort_key)
         # A later run of a job supersedes the problems of earlier ones.
         keys = None if troubled and service.runs else set(map(slot_key, troubled))
         newest: dict[tuple[int, str], Task] = {}
         for task in sorted(
-            (task for _, tasks in self._snapshot.tasks.slots(service.id, keys) for task in tasks), key=_newest_first
+            (task for _, tasks in self._snapshot.tasks.slots(service.id, keys) for task in tasks),
+            key=_newest_first_sort_key,
         ):
             place = (task.slot, "" if task.slot else task.node_id)
             current = newest.setdefault(place, task)
@@ -162,7 +163,7 @@ def _shorten_problem(problem: str) -> str:
     return problem[: end if end > 0 else MAX_PROBLEM]
 
 
-def _newest_first(task: Task) -> int:
+def _newest_first_sort_key(task: Task) -> int:
     return -task.meta.created_index
 
 
@@ -222,8 +223,8 @@ def _measure_service(snapshot: Snapshot, service: Service, before: UpdateStatus,
         excused = {task.id for task in progress.vacant}
         slots = [slot for slot in slots if slot.newest.id not in excused]
     for slot in slots:
-        _classify_slot(state, mode, slot, progress).append(slot.newest)
-    desired, expected = mode.desired_task_count(snapshot, service), expected_tasks(snapshot, service)
+        _progress_list_for_slot(state, mode, slot, progress).append(slot.newest)
+    desired, expected = mode.desired_task_count(snapshot, service), expected_task_count(snapshot, service)
     if service.stopped:
         progress.pending += [task for slot in all_slots for task in slot.leaving]
     elif expected > max(
@@ -309,7 +310,7 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
     """The progress of a service's canary. It has converged when its tasks have passed the monitor period."""
     name, progress = service.spec.name, RolloutProgress()
     state = canary_as_service(ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now))
-    if state is None and was_rolled_back(service):
+    if state is None and has_completed_automatic_rollback(service):
         return RolloutProgress(
             OUTCOME_ROLLED_BACK, f"the canary of service {name} was rolled back: {service.update_status.reason}"
         )
@@ -318,7 +319,7 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
     mode = mode_of(service)
     slots = mode.awaited_slots(state, state.slots()) or ()
     for slot in slots:
-        _classify_slot(state, mode, slot, progress).append(slot.newest)
+        _progress_list_for_slot(state, mode, slot, progress).append(slot.newest)
     if not progress.pending and len(slots) == mode.desired_task_count(snapshot, state.service):
         left = (
             monitor_period_ends_at(state.service, task) - now
@@ -370,7 +371,7 @@ def _describe_next_run(snapshot: Snapshot, service: Service, now: float) -> str:
     return "never runs again" if at is None else f"runs next at {show_time(at, schedule.time_zone)}"
 
 
-def _classify_slot(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
+def _progress_list_for_slot(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
     """Decides whether the slot has converged, is pending or has failed, and returns the list of `progress` for that case."""
     newest = slot.newest
     if is_paused(state.service) and any(map(mode.has_reached_goal, slot.current)):
@@ -433,7 +434,9 @@ def _outcome_while_awaiting_dependency(state: ServiceState) -> tuple[Outcome.Val
     other = None if missing is None else state.snapshot.services.by_name(missing.service)
     if missing is None or other is None:
         return OUTCOME_UNSPECIFIED, ""
-    was_requested = other.update_status.state == UPDATE_STATE_ROLLBACK_COMPLETED and not was_rolled_back(other)
+    was_requested = (
+        other.update_status.state == UPDATE_STATE_ROLLBACK_COMPLETED and not has_completed_automatic_rollback(other)
+    )
     found = _measure_service(state.snapshot, other, other.update_status if was_requested else UpdateStatus(), state.now)
     if found.outcome in (OUTCOME_UNSPECIFIED, OUTCOME_CONVERGED):
         return OUTCOME_UNSPECIFIED, f"waiting until service {describe_dependency_condition(missing)}"

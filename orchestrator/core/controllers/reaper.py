@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_ASSIGNED, TASK_STATE_
 from orchestrator.core.queries.roles import may_keep_data
 from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.queries.update_status import IN_PROGRESS
-from orchestrator.core.services.databases import may_have_changed_data, was_task_ready
+from orchestrator.core.services.databases import may_have_changed_data, was_ready_and_may_have_written
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.store import Change, Decision, Remove, SetDesiredState, Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
@@ -113,7 +113,7 @@ def _tasks_beyond_history_limit(
     needed = [_last_matching_task(history, has_run)]
     if may_keep_data(snapshot, service):
         needed += (
-            _last_matching_task(tasks, lambda task: was_task_ready(task, service.spec)),
+            _last_matching_task(tasks, lambda task: was_ready_and_may_have_written(task, service.spec)),
             _last_matching_task(history, may_have_changed_data),
             _last_matching_task(history, lambda task: may_have_changed_data(task) and not task.status.has_only_added),
             _last_matching_task(tasks, lambda task: task.upgrade.HasField("snapshot_at")),

@@ -85,7 +85,7 @@ def plan_moves(
     ]
     plan.under_way = any(found.under_way for found in movable)
     for own in (True, False):  # first spread each service, which often spreads the total load too
-        while _plan_one_move_per_service(movable, plan, own=own):
+        while _try_plan_one_move_per_service(movable, plan, own=own):
             pass
     waiting = {move.task.service_id for move in plan.later} - {move.task.service_id for move in plan.begin}
     plan.holds = [
@@ -121,7 +121,7 @@ def _node_loads_after_replacements(snapshot: Snapshot) -> dict[str, NodeTally]:
     return tallies
 
 
-def _plan_one_move_per_service(movable: Iterable[_MovableService], plan: MovePlan, *, own: bool) -> bool:
+def _try_plan_one_move_per_service(movable: Iterable[_MovableService], plan: MovePlan, *, own: bool) -> bool:
     """Adds the best move of each service to the plan. Returns whether there was any."""
     moved = False
     for found in movable:

@@ -75,7 +75,7 @@ def active_job_task(snapshot: Snapshot, service: Service) -> Task | None:
     return None
 
 
-def open_runs(service: Service) -> list[JobRun]:
+def runs_accepting_new_tasks(service: Service) -> list[JobRun]:
     """The runs of a job that may get new tasks.
 
     A job without a schedule keeps its last run open. That run continues if the job gets more replicas or the swarm more
@@ -128,7 +128,7 @@ def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> U
     `ended` maps the number of each open run whose tasks are done to whether all of them completed. `keep` is the number
     of ended runs to remember."""
     service = copy_of(state.service)
-    for run in open_runs(service):
+    for run in runs_accepting_new_tasks(service):
         if run.number not in ended:
             if run.HasField("ended_at") and seconds_of(service.spec.job_timeout):
                 run.started_at.CopyFrom(timestamp(state.now))  # further replicas or nodes get the whole time

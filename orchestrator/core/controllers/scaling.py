@@ -20,7 +20,7 @@ from swarm.specs.scheduling.modes import MAX_REPLICAS, current_replicas, is_auto
 from swarm.specs.storage.writers import keeps_data
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
 
-from orchestrator.core.queries.pods import pod_revision_of, sidecars_of
+from orchestrator.core.queries.pods import revision_with_listed_sidecars, sidecars_of
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused
 from orchestrator.core.scheduler.deadlocks import would_fit_without_revision
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
@@ -68,10 +68,13 @@ def may_scale(snapshot: Snapshot, service: Service) -> bool:
     status = service.update_status
     if status.state == UPDATE_STATE_UPDATING and status.alert_watch.HasField("replaced_at"):
         return True
-    return not any(_is_updating(each) or is_paused(each) for each in (service, *sidecars_of(snapshot, service.id)))
+    return not any(
+        _is_updating_or_awaiting_dependency(each) or is_paused(each)
+        for each in (service, *sidecars_of(snapshot, service.id))
+    )
 
 
-def _is_updating(service: Service) -> bool:
+def _is_updating_or_awaiting_dependency(service: Service) -> bool:
     return service.waiting or service.update_status.state in IN_PROGRESS
 
 
@@ -83,7 +86,7 @@ def services_in_same_rollout(snapshot: Snapshot, service: Service) -> list[Servi
     stack, pod = service.spec.labels.get(STACK_LABEL, ""), [service, *sidecars_of(snapshot, service.id)]
     if not all(map(has_outcome, snapshot.releases.named(stack))):
         return list(snapshot.services.in_stack(stack))
-    return pod if any(map(_is_updating, pod)) else []
+    return pod if any(map(_is_updating_or_awaiting_dependency, pod)) else []
 
 
 def scale_down_for_update(snapshot: Snapshot, service: Service) -> list[Change]:
@@ -118,7 +121,7 @@ def _do_tasks_block_placement(snapshot: Snapshot, tasks: Sequence[Task], other: 
     for task in snapshot.tasks.of_service(other.id):
         if not (is_wanted(task) and is_unplaceable(task)) or (task.opens_slot and _is_above_minimum_replicas(other)):
             continue
-        spec = (pod_revision_of(snapshot, task) or other).spec.task
+        spec = (revision_with_listed_sidecars(snapshot, task) or other).spec.task
         if any(
             would_fit_without_revision(snapshot, task, spec, snapshot.nodes[node], revision)
             for node, revision in places

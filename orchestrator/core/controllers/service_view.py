@@ -45,7 +45,7 @@ from orchestrator.core.controllers.expectations import ReadinessPlanner
 from orchestrator.core.controllers.losses import ReplacementBudget
 from orchestrator.core.queries.node_filters import all_node_requirements
 from orchestrator.core.queries.pods import (
-    is_update_held,
+    is_update_waiting_or_paused,
     merged_pod_revision,
     next_sidecar_revision_ids,
     sidecar_revisions_of,
@@ -64,8 +64,12 @@ from orchestrator.core.store import Change, Create, SetDesiredState, Snapshot, c
 from orchestrator.core.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.contents import conflict_on
-from orchestrator.core.volumes.primary_nodes import has_templated_mounts, must_stop_service, volumes_with_primary
+from orchestrator.core.volumes.contents import contents_conflict_on_node
+from orchestrator.core.volumes.primary_nodes import (
+    has_templated_mounts,
+    must_service_stop_for_move_or_failover,
+    volumes_with_primary,
+)
 from orchestrator.core.volumes.shared_storage import blocks_next_task
 from orchestrator.core.volumes.slots import local_volume_names
 
@@ -210,21 +214,25 @@ class ServiceState:
         return bool(anonymous.anonymous_volumes_pinning_slot(self.snapshot, self.service, key))
 
     @cached_property
-    def _has_slot_volumes(self) -> bool:
-        has_namesakes = bool(self.snapshot.volumes.namesakes_of(self.service.spec.name))
+    def _has_per_slot_volumes(self) -> bool:
+        has_namesakes = bool(self.snapshot.volumes.namesakes_used_by_service(self.service.spec.name))
         return has_templated_mounts(self.spec_with_sidecars) or has_namesakes or self.has_anonymous_data
 
-    def _nodes_losing_volumes(self, slot: int) -> dict[str, bool]:
+    def _must_stop_by_node_losing_volumes(self, slot: int) -> dict[str, bool]:
         """Maps each node that a volume of the slot will leave to whether the tasks there have to stop now."""
         spec = self.spec_with_sidecars
         if not (spec.container.mounts or self.has_anonymous_data):
             return {}
         primaries = [volume.home for volume in volumes_with_primary(self.snapshot, spec, self.service.spec.name, slot)]
         leaving = {primary.node_id: False for primary in primaries if primary.next_node_id}
-        return leaving | {primary.node_id: True for primary in primaries if must_stop_service(primary, self.service.id)}
+        return leaving | {
+            primary.node_id: True
+            for primary in primaries
+            if must_service_stop_for_move_or_failover(primary, self.service.id)
+        }
 
     def node_condition(self, task: Task) -> NodeCondition:
-        key = task.node_id, task.slot if self._has_slot_volumes else 0
+        key = task.node_id, task.slot if self._has_per_slot_volumes else 0
         found = self._conditions.get(key)
         if found is None:
             found = self._conditions[key] = self._find_node_condition(*key)
@@ -263,7 +271,11 @@ class ServiceState:
             return False
         for source in local_volume_names(self.snapshot, revision.spec.task, with_fresh=False):
             name = in_slot(source, task.service_name, task.slot)
-            conflict = conflict_on(self.snapshot, name, self.snapshot.nodes[task.node_id]) if task.node_id else None
+            conflict = (
+                contents_conflict_on_node(self.snapshot, name, self.snapshot.nodes[task.node_id])
+                if task.node_id
+                else None
+            )
             if conflict is not None and conflict.chosen is not None and conflict.stops_tasks:
                 return True
         return False
@@ -276,7 +288,7 @@ class ServiceState:
             return NodeCondition.GONE
         if node.status.state == NODE_STATE_DOWN:
             return NodeCondition.LOST
-        moving = self._nodes_losing_volumes(slot)
+        moving = self._must_stop_by_node_losing_volumes(slot)
         if node.description.shutting_down and not moving.get(node_id):
             return NodeCondition.DRAINING
         if node_id in moving:  # on a drained node the tasks keep running until their volume has a copy elsewhere
@@ -373,7 +385,8 @@ class ServiceState:
         return [
             each.id
             for each in changed
-            if not is_update_held(each) and requires_new_tasks(revisions[each.revision_id], listed[each.id])
+            if not is_update_waiting_or_paused(each)
+            and requires_new_tasks(revisions[each.revision_id], listed[each.id])
         ]
 
     def _has_outdated_ports(self, task: Task) -> bool:

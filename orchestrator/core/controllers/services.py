@@ -154,7 +154,7 @@ def _reconcile_slots(view: ServiceView, slots: list[Slot], agenda: Agenda) -> De
             decision = reconcile_slot(view, slot, limiter)
             changes += decision.changes
             wakes.append(decision.wake_at)
-    wakes.append(limiter.disruptions.next_unblock_at())
+    wakes.append(limiter.disruption_budget.next_unblock_at())
     if mode.skips_idle_slots:
         agenda.finish_round(view, slots, limiter)
     return Decision(tuple(changes), earliest(wakes))

@@ -134,12 +134,12 @@ def _routed_services_to_check(snapshot: Snapshot, service: Service) -> list[Serv
     If nothing else in the stack changes, the service itself is left out, because the module `judging` checks it. That
     module compares the new tasks with the old ones, so it can tell a bad version from an outage that hits both."""
     is_alone = not any(
-        _changes_together_with(snapshot, other, service) for other in services_in_same_stack(snapshot, service)
+        _is_changing_together_with(snapshot, other, service) for other in services_in_same_stack(snapshot, service)
     )
     return [site for site in routed_services_in_stack(snapshot, service) if site.id != service.id or not is_alone]
 
 
-def _changes_together_with(snapshot: Snapshot, other: Service, service: Service) -> bool:
+def _is_changing_together_with(snapshot: Snapshot, other: Service, service: Service) -> bool:
     return other.id != service.id and (
         _is_replacing_tasks(snapshot, other) or _has_job_run_since_change(snapshot, other, service)
     )
@@ -198,8 +198,8 @@ def _find_verdict(
             ErrorRate(baseline.errors, baseline.requests),
             _error_rates_by_window(snapshot, service, site, traffic),
         )
-        has_recovered = rates[RECENT].requests >= ENOUGH_REQUESTS and not rates[RECENT].exceeds(usual)
-        is_suspect |= rates[SUSTAINED].exceeds(usual) and not has_recovered
+        has_recovered = rates[RECENT].requests >= ENOUGH_REQUESTS and not rates[RECENT].exceeds_by_margin(usual)
+        is_suspect |= rates[SUSTAINED].exceeds_by_margin(usual) and not has_recovered
         if rates[JUDGED_WINDOW].is_clearly_above(usual) and _are_errors_sustained(rates, usual):
             failure = f"5xx responses of {site.spec.name}: {rates[JUDGED_WINDOW]} during the update, {usual} before"
     counts_from = stack_recovered_at(snapshot, services_in_same_stack(snapshot, service), seconds_of(watch.began_at))
@@ -232,7 +232,7 @@ def _are_errors_sustained(rates: Mapping[float, ErrorRate], usual: ErrorRate) ->
     requests."""
     totals = [ErrorRate(0, 0), *(rates[window] for window in WINDOWS if window <= SUSTAINED)]
     parts = [part for shorter, longer in pairwise(totals) if (part := longer.without(shorter)).requests]
-    return len(parts) > 1 and all(part.exceeds(usual) for part in parts)
+    return len(parts) > 1 and all(part.exceeds_by_margin(usual) for part in parts)
 
 
 def _may_blame_update_for_errors(snapshot: Snapshot, service: Service) -> bool:

@@ -67,7 +67,7 @@ from orchestrator.core.store.states import (
     is_live,
     is_serving,
     is_unplaceable,
-    needs_old_address,
+    waits_for_predecessors_address,
 )
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.directories import directories_pinning_task
@@ -319,9 +319,9 @@ def _stop_replaced_tasks(
     view: ServiceView, newest: Task, older: list[Task], plan: _SlotPlan, limiter: HandoverLimiter
 ) -> None:
     """Stops the older tasks if the newest can take over. Until then they keep serving."""
-    if newest.slot and newest.node_id and (is_unplaceable(newest) or needs_old_address(newest)):
+    if newest.slot and newest.node_id and (is_unplaceable(newest) or waits_for_predecessors_address(newest)):
         plan.changes.append(stop_task(newest))  # rebalancing chose its node, but there is no room for both tasks
-    elif _can_take_over(view, newest, older, plan, limiter):
+    elif _try_reserve_takeover(view, newest, older, plan, limiter):
         plan.changes += [stop_task(task) for task in older]
     else:
         _enforce_drain_deadline(view, newest, older, plan, limiter)
@@ -338,7 +338,7 @@ def _enforce_drain_deadline(
         ends = _drain_deadline(view, task, newest)
         if not is_unplaceable(newest) and view.now < ends:
             plan.wakes.append(ends)
-        elif limiter.disruptions.try_stop_task(task) or (view.is_shutting_down(task) and view.now >= ends):
+        elif limiter.disruption_budget.try_reserve_stop(task) or (view.is_shutting_down(task) and view.now >= ends):
             plan.changes.append(stop_task(task))
         elif view.is_shutting_down(task):
             plan.wakes.append(ends)
@@ -354,12 +354,12 @@ def _drain_deadline(view: ServiceView, drained: Task, newest: Task) -> float:
     return seconds_of(since) + DRAIN_GRACE_PERIOD
 
 
-def _can_take_over(
+def _try_reserve_takeover(
     view: ServiceView, newest: Task, older: list[Task], plan: _SlotPlan, limiter: HandoverLimiter
 ) -> bool:
-    if newest.desired_state == TASK_STATE_READY or newest.lease or needs_old_address(newest):
+    if newest.desired_state == TASK_STATE_READY or newest.lease or waits_for_predecessors_address(newest):
         is_prepared = newest.status.state >= TASK_STATE_READY and has_prepared_sidecars(view.snapshot, newest)
-        if (is_prepared or needs_old_address(newest)) and limiter.try_hand_over(older[-1], newest):
+        if (is_prepared or waits_for_predecessors_address(newest)) and limiter.try_reserve_handover(older[-1], newest):
             return True
         plan.wakes.append(limiter.next_at)
         return False

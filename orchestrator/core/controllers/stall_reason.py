@@ -27,7 +27,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.modes.global_mode import nodes_keeping_old_tasks
-from orchestrator.core.queries.singletons import awaited_predecessor
+from orchestrator.core.queries.singletons import oldest_task_blocking_lease
 from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, is_slow_to_stop, is_still_stopping
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.update_defaults import seconds_before_replacing
@@ -130,7 +130,9 @@ def _describe_lease_wait(snapshot: Snapshot, ready: Task) -> str:
     """Why a task in the state READY cannot start: an old task's lease, its permission to run, has not ended yet.
 
     Empty if there is no such task, or if the wait is only for the normal stop of its own predecessor."""
-    old = awaited_predecessor(snapshot, ready) if ready.lease and ready.status.state == TASK_STATE_READY else None
+    old = (
+        oldest_task_blocking_lease(snapshot, ready) if ready.lease and ready.status.state == TASK_STATE_READY else None
+    )
     if old is None:
         return ""
     node = snapshot.nodes.name_of(old.node_id) if old.node_id in snapshot.nodes else "a removed node"

@@ -52,7 +52,7 @@ from orchestrator.core.queries.isolated_nodes import is_from_original_swarm
 from orchestrator.core.queries.quorums import forms_quorum, majority_of
 from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_rollback, mark_update_completed, set_update_status
-from orchestrator.core.services.alert_watch import advance_alert_watch
+from orchestrator.core.services.alert_watch import start_or_time_out_alert_watch
 from orchestrator.core.services.failure_actions import undo_only_first_edit
 from orchestrator.core.services.site_watch import (
     MAX_EXTENSION,
@@ -76,7 +76,7 @@ from orchestrator.core.store.states import (
     is_unplaceable,
     is_unready,
     is_wanted,
-    needs_old_address,
+    waits_for_predecessors_address,
 )
 from orchestrator.core.store.task_table import SlotKey
 
@@ -123,10 +123,10 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
         return _advance_update(view, started, slots, [Update(started)])
     if state in IN_PROGRESS:
         return _advance_update(view, view.service, slots, [])
-    return _resume_rollback(view) if state == UPDATE_STATE_ROLLBACK_PAUSED else UpdateDecision()
+    return _resume_paused_rollback_if_proven(view) if state == UPDATE_STATE_ROLLBACK_PAUSED else UpdateDecision()
 
 
-def _resume_rollback(view: ServiceView) -> UpdateDecision:
+def _resume_paused_rollback_if_proven(view: ServiceView) -> UpdateDecision:
     """Lets a paused rollback complete once all tasks have its spec, and have worked for the monitor period."""
     service = view.service
     tasks = list(filter(is_wanted, view.snapshot.tasks.of_service(service.id)))
@@ -194,7 +194,7 @@ def _advance_update(
             view, _in_update_order(view, slots, due), progress, max_slots_updating_at_once(service, total)
         )
         if forms_quorum(view.snapshot, service):
-            chosen = max(chosen, _slots_needed_for_majority(view, slots, due), key=len)
+            chosen = max(chosen, _slots_to_repair_for_majority(view, slots, due), key=len)
         for slot in chosen:
             changes += begin_slot_update(view, slot, current_update_order(view))
         return UpdateDecision(tuple(changes), wake_at, frozenset(slot.key for slot in chosen))
@@ -209,7 +209,10 @@ def _finish_update(view: ServiceView, service: Service, changes: list[Change]) -
     """Completes an update that has replaced all tasks, once the stack's 5xx rates and alerts have passed it."""
     changed = copy_of(service)
     deadline = earliest(
-        [_advance_stack_error_rate_check(view, changed), advance_alert_watch(view.snapshot, changed, view.now)]
+        [
+            _advance_stack_error_rate_check(view, changed),
+            start_or_time_out_alert_watch(view.snapshot, changed, view.now),
+        ]
     )
     if deadline is None:
         mark_update_completed(changed, view.now)
@@ -243,7 +246,7 @@ def _slots_to_update_now(view: ServiceView, candidates: list[Slot], progress: _U
     return broken[: max(0, room + progress.prepared)]
 
 
-def _slots_needed_for_majority(view: ServiceView, slots: Sequence[Slot], outdated: Sequence[Slot]) -> list[Slot]:
+def _slots_to_repair_for_majority(view: ServiceView, slots: Sequence[Slot], outdated: Sequence[Slot]) -> list[Slot]:
     """The broken members of a quorum that must be repaired to regain a majority.
 
     They are updated together, because one alone may never become healthy."""
@@ -299,7 +302,10 @@ def _measure_update(
             progress.unfinished += 1
             progress.unplaced += is_unplaceable(newest)
             progress.vacant += is_slot_vacant(view, slot, in_rollback=view.is_rolling_back)
-            is_prepared = newest.status.state == newest.desired_state == TASK_STATE_READY or needs_old_address(newest)
+            is_prepared = (
+                newest.status.state == newest.desired_state == TASK_STATE_READY
+                or waits_for_predecessors_address(newest)
+            )
             progress.prepared += is_prepared and any(serves_on_live_node(view, task) for task in slot.older)
             progress.in_flight += _had_outdated_task(view, slot) and not is_unplaceable(newest)
     return progress

@@ -247,7 +247,7 @@ class Dispatcher:
     def send_wanted_endpoints(self, session: AgentSession, interest: dispatcher.Interest) -> None:
         """Sends an agent all endpoints of the large services for which it has asked, instead of only a sample."""
         index = self.catch_up_with_store()
-        changes = self.assignments.samples.set_wanted_groups(session.reader, wanted_large_services(interest))
+        changes = self.assignments.samples.set_wanted_large_services(session.reader, wanted_large_services(interest))
         if changes:
             session.outbox.queue_assignments(self.log_position[0], index, changes)
 
@@ -339,8 +339,8 @@ class Dispatcher:
             "assignments": self._watch_store,
             "network acknowledgements": self._send_implicit_acks,
             "send queue": self._release_outboxes,
-            "node reports": self._keep_leader_link,
-            "leader contact": self._end_sessions_without_leader,
+            "node reports": self._run_link_to_each_leader,
+            "leader contact": self._end_sessions_if_leader_is_silent,
         }
 
     async def _watch_store(self) -> None:
@@ -475,7 +475,7 @@ class Dispatcher:
             return list(self._sessions.values())
         return [self._sessions[id_] for node_id in node_ids for id_ in self._by_node.get(node_id, ())]
 
-    async def _end_sessions_without_leader(self) -> None:
+    async def _end_sessions_if_leader_is_silent(self) -> None:
         """Ends the sessions if this manager hears no leader for too long.
 
         Raft pauses its own heartbeats in an idle swarm. So this loop asks Raft to check the leader as soon as a
@@ -492,7 +492,7 @@ class Dispatcher:
             if not (is_on_time := await self._leader_beat.within(timeout)):
                 self.check_leader()
 
-    async def _keep_leader_link(self) -> None:
+    async def _run_link_to_each_leader(self) -> None:
         """Runs the link that takes the sessions' reports to the leader, and replaces it if the leader changes."""
         while True:
             self._leadership_changed.clear()

@@ -165,7 +165,7 @@ class HeartbeatDeadlines:
         late = [node_id for node_id, deadline in self._deadlines.items() if deadline <= limit]
         return late + [node_id for node_id in self._broken if self._deadlines[node_id] > limit]
 
-    def skip_checks_until(self, then: float) -> bool:
+    def try_skip_checks_until(self, then: float) -> bool:
         """Lets the caller skip the checks before the time `then`, unless that could delay declaring a node down.
 
         Returns whether the caller may skip them. The last third of a node's timeout must remain for probing it.

@@ -20,7 +20,7 @@ from orchestrator.core.dispatcher.leader.hub import LeaderSide
 from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodeDetector
 from orchestrator.core.dispatcher.relay.client import RelayClient
 from orchestrator.core.dispatcher.relay.server import RelayServicer
-from orchestrator.core.dispatcher.session_service import NodeRates, SessionServicer
+from orchestrator.core.dispatcher.session_service import NodeRateLimits, SessionServicer
 from orchestrator.core.dispatcher.sessions.leader_link import LeaderLink
 from orchestrator.core.store import Store, Transactions
 from orchestrator.core.store.faults import STRICT, Faults
@@ -43,7 +43,7 @@ class DispatcherService:
         ids: IdSource,
         rng: random.Random,
         probe: Callable[[types.Node], Probe],
-        rates: NodeRates | None = None,
+        rates: NodeRateLimits | None = None,
         faults: Faults = STRICT,
     ) -> None:
         """Creates the `Dispatcher` and its gRPC services. `probe` returns the probe of a node's agent."""
@@ -67,7 +67,7 @@ class DispatcherService:
             ids=ids,
             faults=faults,
         )
-        self._sessions = SessionServicer(self.hub, rates or NodeRates())
+        self._sessions = SessionServicer(self.hub, rates or NodeRateLimits())
         self.shut_down = self._sessions.shut_down
         consensus.on_leadership(self.hub.leadership_changed)
 

@@ -32,10 +32,10 @@ from swarm.rules.upgrade_routes import agent_refusal, is_too_old
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
-from orchestrator.core.dispatcher.sessions.reports import check_description, check_hello
+from orchestrator.core.dispatcher.sessions.reports import check_hello, shorten_and_check_description
 from orchestrator.core.dispatcher.sessions.session import NO_LEADER, NO_MANAGER, AgentSession
 from orchestrator.core.identity.membership import check_node_may_change_address
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.volumes.refusals import why_node_cannot_leave
 from orchestrator.core.volumes.removal import volumes_protected_from_removal
 
@@ -51,7 +51,7 @@ STATUSES_PER_TURN = 500  # of the event loop: about 3 ms
 
 
 @dataclass(frozen=True)
-class NodeRates:
+class NodeRateLimits:
     """The rate limits for one node, each as (average per second, burst)."""
 
     sessions: tuple[float, float] = (1 / 2, 20)
@@ -74,7 +74,7 @@ async def _next_messages_or_keepalive(session: AgentSession) -> list[bytes]:
         return [dispatcher.ManagerMessage(keepalive=dispatcher.Keepalive()).SerializeToString()]
 
 
-async def _write_all(context: grpc.aio.ServicerContext[Any, Any], messages: list[bytes]) -> bool:
+async def _try_write_messages(context: grpc.aio.ServicerContext[Any, Any], messages: list[bytes]) -> bool:
     """Writes the messages. Returns False if the stream is closed."""
     try:
         for message in messages:
@@ -87,7 +87,7 @@ async def _write_all(context: grpc.aio.ServicerContext[Any, Any], messages: list
 class SessionServicer:
     """The gRPC service `Dispatcher`. Its responses are already serialized, so `add_to` registers the handlers itself."""
 
-    def __init__(self, hub: Dispatcher, rates: NodeRates) -> None:
+    def __init__(self, hub: Dispatcher, rates: NodeRateLimits) -> None:
         self._hub = hub
         self._session_rate = RateLimit(*rates.sessions)
         self._message_rate = RateLimit(*rates.messages)
@@ -124,7 +124,7 @@ class SessionServicer:
         if not self._hub.has_leader:
             raise Unavailable("this manager has no contact with a leader, so its data may be outdated; try again later")
         users = partial(volumes_protected_from_removal, node_id=current_peer().name, names=request.volumes)
-        return await run_scan(self._hub.store_snapshot(), users)
+        return await run_scan_in_thread_if_large(self._hub.store_snapshot(), users)
 
     async def check_leave(self, request: dispatcher.CheckLeaveRequest, context: Any) -> dispatcher.CheckLeaveResponse:
         """Returns why the calling node must not leave the swarm: it has data that exists nowhere else. Empty if it may leave.
@@ -136,7 +136,9 @@ class SessionServicer:
         snapshot = self._hub.store_snapshot()
         if (node := snapshot.nodes.get(current_peer().name)) is None:
             return dispatcher.CheckLeaveResponse()
-        refusal = await run_scan(snapshot, partial(why_node_cannot_leave, node=node, empty=set(request.empty_volumes)))
+        refusal = await run_scan_in_thread_if_large(
+            snapshot, partial(why_node_cannot_leave, node=node, empty=set(request.empty_volumes))
+        )
         return dispatcher.CheckLeaveResponse(refusal=refusal)
 
     async def session(
@@ -150,7 +152,7 @@ class SessionServicer:
         refusal = self._closed or await self._reason_to_refuse(node_id, hello) or self._closed
         if refusal is not None:
             end = dispatcher.SessionEnd(reason=refusal.reason, message=refusal.message)
-            await _write_all(context, [dispatcher.ManagerMessage(end=end).SerializeToString()])
+            await _try_write_messages(context, [dispatcher.ManagerMessage(end=end).SerializeToString()])
             return
         self._check_version(node_id, hello)
         source = caller_address(context)
@@ -164,7 +166,7 @@ class SessionServicer:
         try:
             while messages := await _next_messages_or_keepalive(session):
                 check_caller()
-                if not await _write_all(context, messages):
+                if not await _try_write_messages(context, messages):
                     return
                 messages.clear()  # a complete set is large, and the next message may be far off
         finally:
@@ -275,7 +277,7 @@ class SessionServicer:
             case "leaving":
                 self._hub.report_leaving(session)
             case "description":
-                check_description(message.description)
+                shorten_and_check_description(message.description)
                 check_node_may_change_address(self._hub.snapshot, session.node_id, message.description.address, source)
                 self._hub.description_changed(session, message.description)
             case "hello":

@@ -174,7 +174,7 @@ class RootAuthority:
             cross_signed.public_bytes(serialization.Encoding.PEM),
         )
 
-    def issue_node(
+    def issue_node_certificate(
         self,
         csr_pem: bytes,
         node_id: str,

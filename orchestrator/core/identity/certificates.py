@@ -4,7 +4,7 @@ The list is part of the cluster object. So each manager refuses a revoked certif
 revocation. Expired certificates are removed from the list. Certificates of nodes are not listed, because nodes are
 checked by their membership (`revocation`).
 
-The first release of swarmctl kept no list. Its certificates are listed when they are used (`UnlistedCertificates`), and
+The first release of swarmctl kept no list. Its certificates are listed when they are used (`UnlistedCertificateRecorder`), and
 can be revoked before that by name or serial number.
 """
 
@@ -96,7 +96,7 @@ def check_may_allow_remote_raft_snapshots(
         raise PermissionDenied("remote_snapshots: this is only allowed on a manager's host; run the command there")
 
 
-class UnlistedCertificates:
+class UnlistedCertificateRecorder:
     """Adds users' certificates from the first release of swarmctl to the cluster's list, as soon as they are used."""
 
     def __init__(self, store: Store, transactions: Transactions, *, clock: Clock) -> None:

@@ -44,7 +44,7 @@ from orchestrator.core.identity.membership import (
     join_changes,
     manager_addresses,
     require_cluster,
-    split_advertised,
+    split_advertised_address,
     validity_of_node_certificates,
     with_role,
 )
@@ -228,7 +228,7 @@ class CertificatesService(CertificatesServicer):
             await self._record_separate_agent_certificate(caller)
             role = types_pb2.NODE_ROLE_WORKER
         else:
-            role = await self._apply_promotion(caller)
+            role = await self._record_promotion_and_get_role(caller)
         now, validity = self._clock.wall(), validity_of_node_certificates(cluster)
         chain = await sign(cluster, request.csr_pem, Subject.node(node_id, role), now=now, validity=validity)
         record_renewal(caller, self._store.snapshot().nodes.name_of(node_id))
@@ -253,7 +253,7 @@ class CertificatesService(CertificatesServicer):
 
         await self._transactions.update(decide)
 
-    async def _apply_promotion(self, caller: Peer) -> types_pb2.NodeRole.ValueType:
+    async def _record_promotion_and_get_role(self, caller: Peer) -> types_pb2.NodeRole.ValueType:
         """The role for the node's next certificate. Records a promotion in the store.
 
         A demoted manager stays a manager until it has left Raft, and `manager.roles` then writes its new role.
@@ -303,7 +303,7 @@ def _check_join_request(request: enrolment_pb2.JoinRequest) -> None:
         raise InvalidArgument(
             f"hostname: {request.hostname[:MAX_HOSTNAME]!r} must be 1 to {MAX_HOSTNAME} printable characters; rename the host"
         )
-    host, _ = split_advertised(request.address)
+    host, _ = split_advertised_address(request.address)
     if not is_node_address(host):
         raise InvalidArgument(
             f"address: {host[:MAX_HOSTNAME]!r} is no IP address that other nodes could reach; correct --advertise-addr"

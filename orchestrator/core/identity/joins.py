@@ -6,10 +6,10 @@ from swarm.v1.enrolment_pb2 import JoinRequest
 
 from orchestrator.core.allocator.hosts import network_containing
 from orchestrator.core.identity.membership import (
-    check_reachable,
+    check_join_address_is_reachable,
     other_subnet_advice,
     require_cluster,
-    split_advertised,
+    split_advertised_address,
 )
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
@@ -19,11 +19,11 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
     """Raises FailedPrecondition or InvalidArgument if other nodes could not work with the host."""
     address = request.address
     if request.behind_nat:
-        _check_may_join_behind_nat(snapshot, request.hostname, split_advertised(address)[0], role)
+        _check_may_join_behind_nat(snapshot, request.hostname, split_advertised_address(address)[0], role)
         return
-    check_reachable(snapshot, request.hostname, address)
+    check_join_address_is_reachable(snapshot, request.hostname, address)
     if request.local_address:
-        _check_nat_address_unused(snapshot, request.hostname, split_advertised(address)[0])
+        _check_nat_address_unused(snapshot, request.hostname, split_advertised_address(address)[0])
         _check_address_outside_overlay_subnets(snapshot, request.hostname, request.local_address)
     if request.data_path_address:
         check_data_path_address(snapshot, request.hostname, request.data_path_address)
@@ -31,7 +31,7 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
 
 def check_data_path_address(snapshot: Snapshot, hostname: str, address: str) -> None:
     """Raises FailedPrecondition or InvalidArgument if the tunnels of other nodes could not end at this address."""
-    check_reachable(snapshot, hostname, address, flag="--data-path-addr")
+    check_join_address_is_reachable(snapshot, hostname, address, flag="--data-path-addr")
     if ":" in address and not require_cluster(snapshot).spec.encryption.enabled:
         raise FailedPrecondition(
             "--data-path-addr: only encrypted tunnels can use IPv6; give an IPv4 address, or run `swarmctl swarm update "

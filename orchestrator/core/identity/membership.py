@@ -67,14 +67,16 @@ def use_mesh_address(node: types_pb2.Node) -> None:
         node.description.ClearField("data_path_address")
 
 
-def check_reachable(snapshot: Snapshot, hostname: str, address: str, *, flag: str = "--advertise-addr") -> None:
+def check_join_address_is_reachable(
+    snapshot: Snapshot, hostname: str, address: str, *, flag: str = "--advertise-addr"
+) -> None:
     """Checks that other hosts can reach a host that joins at `address` (HOST or HOST:PORT).
 
     Raises InvalidArgument for a loopback address, unless all managers use one. Raises FailedPrecondition if the address
     is in an overlay's subnet, because every host would then look for it on its own bridge.
     """
-    host, _ = split_advertised(address)
-    is_alone = all(_is_loopback(split_advertised(one)[0]) for one in manager_addresses(snapshot))
+    host, _ = split_advertised_address(address)
+    is_alone = all(_is_loopback(split_advertised_address(one)[0]) for one in manager_addresses(snapshot))
     if is_mesh_address(host) or (_is_loopback(host) and not is_alone):
         raise InvalidArgument(
             f'address: host "{hostname}" advertises {host}, at which no other host reaches it; name the address of one of its '
@@ -100,12 +102,12 @@ def check_node_may_change_address(snapshot: Snapshot, node_id: str, address: str
     """Checks that a node may change its address to `address`. `source` is the IP address from which it calls.
 
     A node may take an address that no other node has, or the one from which it calls. Otherwise it could claim another
-    node's address and receive its traffic. Raises FailedPrecondition, and the errors of `check_reachable`.
+    node's address and receive its traffic. Raises FailedPrecondition, and the errors of `check_join_address_is_reachable`.
     """
     node = snapshot.nodes.get(node_id)
     if node is None or node.behind_nat or address in ("", node.description.address):
         return
-    check_reachable(snapshot, node.description.hostname, address)
+    check_join_address_is_reachable(snapshot, node.description.hostname, address)
     owner = next(
         (other for other in snapshot.nodes if other.description.address == address and other is not node), None
     )
@@ -133,7 +135,7 @@ def new_node(
     availability: types_pb2.Availability.ValueType,
 ) -> types_pb2.Node:
     """A node that has not connected yet. Its hostname is its name until a user changes it."""
-    host, port = split_advertised(address)
+    host, port = split_advertised_address(address)
     node = types_pb2.Node(
         id=node_id,
         number=number,
@@ -180,7 +182,7 @@ def require_cluster(snapshot: Snapshot) -> types_pb2.Cluster:
     return snapshot.cluster
 
 
-def bootstrap_objects(
+def bootstrap_changes(
     spec: types_pb2.ClusterSpec,
     *,
     cluster_id: str,
@@ -248,7 +250,7 @@ def _check_default_networks_get_subnets(changes: list[Change], address: str) -> 
         )
 
 
-def split_advertised(address: str) -> tuple[str, int]:
+def split_advertised_address(address: str) -> tuple[str, int]:
     """Converts HOST, HOST:PORT or [V6]:PORT to (HOST, cluster port). Raises InvalidArgument."""
     if not address:
         raise InvalidArgument("address: the node advertises no address; give one with --advertise-addr")

@@ -15,7 +15,7 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
-def set_monitoring(snapshot: Snapshot, *, enabled: bool, now: float) -> list[Change]:
+def changes_setting_monitoring(snapshot: Snapshot, *, enabled: bool, now: float) -> list[Change]:
     """The changes that create or remove the keys of the monitoring port. Empty if nothing needs to change."""
     cluster = copy_of(require_cluster(snapshot))
     if cluster.HasField("monitoring") == enabled:

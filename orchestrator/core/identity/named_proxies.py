@@ -55,15 +55,15 @@ def add_to_named_proxies(cluster: Cluster, snapshot: Snapshot, new: Node) -> Non
     for named in cluster.named_proxies:
         if (constraint := parse_constraint(named.constraint)).has_value(new):
             (named.successor_ids if constraint.equal else named.node_ids).append(new.id)
-    _pass_names_to_successors(cluster, lambda id_: new if id_ == new.id else snapshot.nodes.get(id_))
+    _drop_removed_nodes_and_reassign_names(cluster, lambda id_: new if id_ == new.id else snapshot.nodes.get(id_))
 
 
 def remove_from_named_proxies(cluster: Cluster, snapshot: Snapshot, node_id: str) -> None:
     """Forgets a node that an administrator removes."""
-    _pass_names_to_successors(cluster, lambda id_: None if id_ == node_id else snapshot.nodes.get(id_))
+    _drop_removed_nodes_and_reassign_names(cluster, lambda id_: None if id_ == node_id else snapshot.nodes.get(id_))
 
 
-def _pass_names_to_successors(cluster: Cluster, find: Callable[[str], Node | None]) -> None:
+def _drop_removed_nodes_and_reassign_names(cluster: Cluster, find: Callable[[str], Node | None]) -> None:
     """Drops removed nodes from `cluster.named_proxies`.
 
     If a name then means no node, and exactly one other host has joined under it, the name passes to that host."""

@@ -11,7 +11,7 @@ a new session, which shows the managers which CA signed it.
 3. When all nodes have renewed, the leader removes the former CA and creates new join secrets. The nodes renew again.
 
 A node that is down delays the last step until it returns, is removed, or its certificate has expired. Pure except for
-`RotationKeeper`.
+`RotationFinisher`.
 
 If the new CA were distributed before it signs, a node that misses the distribution would be locked out.
 """
@@ -89,7 +89,7 @@ def begin_rotation(snapshot: Snapshot, cluster: types_pb2.Cluster, ca: types_pb2
     cluster.ca.CopyFrom(state)
 
 
-def step(snapshot: Snapshot, now: float, new_secret: Callable[[], str]) -> Decision:
+def end_rotation_if_due(snapshot: Snapshot, now: float, new_secret: Callable[[], str]) -> Decision:
     """Ends the rotation when no node needs the former CA any more. `now` is the wall clock."""
     cluster = snapshot.cluster
     if cluster is None or not is_rotating(cluster):
@@ -112,7 +112,7 @@ def step(snapshot: Snapshot, now: float, new_secret: Callable[[], str]) -> Decis
 
 
 @dataclass(eq=False)
-class RotationKeeper:
+class RotationFinisher:
     """Runs on the leader, and ends a rotation of the CA when no node needs the former CA any more."""
 
     store: Store
@@ -126,7 +126,7 @@ class RotationKeeper:
         with self.store.changes(kinds.CLUSTER, kinds.NODE) as watch:
             while True:
                 now = self.clock.wall()
-                decision = step(self.store.snapshot(), now, self.new_secret)
+                decision = end_rotation_if_due(self.store.snapshot(), now, self.new_secret)
                 if decision.changes:
                     await self._commit_end_of_rotation(decision)
                     continue

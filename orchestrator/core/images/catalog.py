@@ -62,7 +62,7 @@ def similar_name(snapshot: Snapshot, reference: str) -> str:
 def by_digest(snapshot: Snapshot, digest: str) -> Image | None:
     """The image with this digest, or else one with a variant that has this image id."""
     images = table(snapshot)
-    return images.get(digest) or next(iter(images.with_variant(digest)), None)
+    return images.get(digest) or next(iter(images.with_platform_image_id(digest)), None)
 
 
 def by_digest_in_repository(snapshot: Snapshot, reference: str, digest: str) -> Image | None:
@@ -71,7 +71,7 @@ def by_digest_in_repository(snapshot: Snapshot, reference: str, digest: str) -> 
     The image must have a name in that repository, or a revision or release must use it under such a name. Teams get
     images only in this way, so knowing a digest gives them nothing."""
     images, repository = table(snapshot), repository_of(reference)
-    for image in filter(None, (images.get(digest), *images.with_variant(digest))):
+    for image in filter(None, (images.get(digest), *images.with_platform_image_id(digest))):
         if any(repository_of(name) == repository for name in all_names(snapshot, image)):
             return image
     return None
@@ -161,20 +161,22 @@ def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
     return not any(is_live(task) and task.revision_id in revisions for task in tasks)
 
 
-def name_in_use(snapshot: Snapshot, image: Image) -> str:
+def name_used_by_revision_or_release(snapshot: Snapshot, image: Image) -> str:
     """The name under which a revision or a release uses the image. Empty if none does."""
     references = map(split_reference, _names_in_revisions_and_releases(snapshot, image))
     return min((each.swarm_name or each.tagged for each in references), default="")
 
 
-def images_only_on(snapshot: Snapshot, node_ids: Set[str]) -> list[tuple[str, str]]:
+def images_losing_last_copy_without(snapshot: Snapshot, node_ids: Set[str]) -> list[tuple[str, str]]:
     """The name and the id of each image that would lose the last copy of a platform without these nodes.
 
     Images that deployments have built and no longer use (`Image.expendable`) are left out."""
     found = set()
-    for image in (each for node_id in node_ids for each in table(snapshot).held_by(node_id) if not each.expendable):
+    for image in (
+        each for node_id in node_ids for each in table(snapshot).stored_on_node(node_id) if not each.expendable
+    ):
         holders = ({each.node_id for each in variant.holders if each.confirmed} for variant in image.variants)
-        name = name_in_use(snapshot, image) or min((each.name for each in image.names), default="")
+        name = name_used_by_revision_or_release(snapshot, image) or min((each.name for each in image.names), default="")
         if name and any(ids and ids <= node_ids for ids in holders):
             found.add((name, image.id))
     return sorted(found)
@@ -198,4 +200,6 @@ def _variants_with_digest(snapshot: Snapshot, digest: str) -> list[ImageVariant]
     images = table(snapshot)
     if (image := images.get(digest)) is not None and image.index:
         return list(image.variants)
-    return [each for image in images.with_variant(digest) for each in image.variants if each.image_id == digest]
+    return [
+        each for image in images.with_platform_image_id(digest) for each in image.variants if each.image_id == digest
+    ]

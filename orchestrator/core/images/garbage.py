@@ -51,7 +51,7 @@ def expires_at(snapshot: Snapshot, image: Image) -> float | None:
     return None if delays_cleanup(snapshot.cluster) else _expendable_since(image) + EXPENDABLE_AGE
 
 
-def surplus_names(snapshot: Snapshot, image: Image) -> set[str]:
+def deployed_names_to_remove(snapshot: Snapshot, image: Image) -> set[str]:
     """The oldest names that deployments gave the image, as far as they exceed the limit and no service uses them."""
     return _deployed_names_over_limit(snapshot, image, MOST_NAMES if delays_cleanup(snapshot.cluster) else KEPT_NAMES)
 

@@ -83,12 +83,14 @@ class ImageHolders:
             self._touched.update((obj.id,), obj.bases, change.old.bases if isinstance(change.old, Image) else ())
         elif isinstance(obj, ServiceRevision | Release):
             for digest in (*_image_digests_used_by(change.old), *_image_digests_used_by(change.new)):
-                self._touched.update(each.id for each in (images.get(digest), *images.with_variant(digest)) if each)
+                self._touched.update(
+                    each.id for each in (images.get(digest), *images.with_platform_image_id(digest)) if each
+                )
         elif isinstance(obj, Node) and images:
-            if _holder_traits(change.old) != _holder_traits(change.new):
-                self._touched.update(self._lacking_holders, (each.id for each in images.held_by(obj.id)))
+            if _node_state_relevant_to_holding(change.old) != _node_state_relevant_to_holding(change.new):
+                self._touched.update(self._lacking_holders, (each.id for each in images.stored_on_node(obj.id)))
             elif isinstance(change.old, Node) and change.old.description.images != obj.description.images:
-                reported = (images.with_variant(report.image_id) for report in obj.description.images)
+                reported = (images.with_platform_image_id(report.image_id) for report in obj.description.images)
                 self._touched.update(each.id for found in reported for each in found)
         elif isinstance(change.old, Cluster) and delays_cleanup(change.old) and not delays_cleanup(snapshot.cluster):
             self._touched.update(each.id for each in images.expendable())
@@ -151,7 +153,8 @@ class _HolderChooser:
     def _nodes_by_image_count(self) -> list[Node]:
         images = catalog.table(self.snapshot)
         return sorted(
-            filter(can_hold_images, self.snapshot.nodes), key=lambda node: (images.count_held_by(node.id), node.id)
+            filter(can_hold_images, self.snapshot.nodes),
+            key=lambda node: (images.count_stored_on_node(node.id), node.id),
         )
 
     def nodes_that_may_have_image(self, image: Image, without: Collection[str]) -> list[Node]:
@@ -247,7 +250,7 @@ def _adjust_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, 
     elif catalog.live_holders(snapshot, variant):
         return _add_holders(nodes, image, variant, wanted - len(usable), now)
     elif image.used:
-        _ask_nodes_that_may_have_image(nodes, image, variant, now)
+        _add_likely_nodes_as_holders(nodes, image, variant, now)
     return None
 
 
@@ -264,7 +267,7 @@ def _release_other_holders(
     return None
 
 
-def _ask_nodes_that_may_have_image(nodes: _HolderChooser, image: Image, variant: ImageVariant, now: float) -> None:
+def _add_likely_nodes_as_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, now: float) -> None:
     """Adds the nodes that may have a local copy as unconfirmed holders. This is for a variant that no holder can send."""
     for node in nodes.nodes_that_may_have_image(image, _holder_ids(variant)):
         if len(variant.holders) < MAX_HOLDERS:
@@ -318,7 +321,7 @@ def _image_digests_used_by(obj: object) -> list[str]:
     return [each.image_digest for each in image_users(obj.spec.task)] if isinstance(obj, ServiceRevision) else []
 
 
-def _holder_traits(obj: object) -> object:
+def _node_state_relevant_to_holding(obj: object) -> object:
     """The properties of a node that decide whether it can keep or send images. None for other objects."""
     if not isinstance(obj, Node):
         return None

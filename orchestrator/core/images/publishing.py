@@ -60,9 +60,9 @@ def image_from_variants(variants: Sequence[ImageVariant]) -> Image:
     return Image(id=digest_of(index), index=index, variants=ordered)
 
 
-def base_digests(snapshot: Snapshot, image_ids: Collection[str]) -> list[str]:
+def digests_of_images_containing(snapshot: Snapshot, image_ids: Collection[str]) -> list[str]:
     """The digests of the swarm's images that contain one of these image ids. A build stores them as `Image.bases`."""
-    return sorted({image.id for id_ in image_ids for image in catalog.table(snapshot).with_variant(id_)})
+    return sorted({image.id for id_ in image_ids for image in catalog.table(snapshot).with_platform_image_id(id_)})
 
 
 def publish(
@@ -84,7 +84,7 @@ def publish(
         image.bases[:] = offered.bases
     for name in names:
         image.names.add(name=name, published_at=timestamp(now), last_build=build)
-    image = _without_names(image, garbage.surplus_names(snapshot, image) - set(names))
+    image = _without_names(image, garbage.deployed_names_to_remove(snapshot, image) - set(names))
     if len(image.names) > MAX_NAMES:
         raise ResourceExhausted(f"an image has at most {MAX_NAMES} names; remove some with `swarmctl image rm`")
     for variant, source in zip(image.variants, offered.variants, strict=True):

@@ -84,11 +84,11 @@ def record_tag_poll(
             image.state = _state_of_polled_image(source, image, running, now)
             image.error = release.error[:MAX_ERROR] if image.release and image.state == FollowedImage.FAILED else ""
             if image.request and image.state == FollowedImage.AVAILABLE:
-                _set_state_from_request(image, request, now)
+                _mark_releasing_or_refused(image, request, now)
         status.images.append(image)
 
 
-def _set_state_from_request(image: FollowedImage, request: StackRequest, now: float) -> None:
+def _mark_releasing_or_refused(image: FollowedImage, request: StackRequest, now: float) -> None:
     """Marks a polled image as RELEASING if the request to release its digest waits, and as REFUSED if it has failed.
 
     The image stays AVAILABLE if the request was superseded, or is due for a retry."""

@@ -72,7 +72,7 @@ def variant_for_node(snapshot: Snapshot, node: Node, digest: str) -> ImageVarian
 
 def digest_and_its_indexes(snapshot: Snapshot, digest: str) -> set[str]:
     """The digest, and the digests of the swarm's multi-platform images that contain it."""
-    return {digest, *(image.id for image in catalog.table(snapshot).with_variant(digest))}
+    return {digest, *(image.id for image in catalog.table(snapshot).with_platform_image_id(digest))}
 
 
 def _tasks_using_image(snapshot: Snapshot, node: Node, digest: str) -> Iterator[Task]:

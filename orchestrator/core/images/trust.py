@@ -35,7 +35,7 @@ class ImageUse(NamedTuple):
         return bool(self.digest) and not self.in_swarm
 
 
-def has_rules(snapshot: Snapshot) -> bool:
+def has_trust_rules(snapshot: Snapshot) -> bool:
     return len(snapshot.table(kinds.TRUST_RULE)) > 0
 
 
@@ -59,7 +59,7 @@ def find_trust_violations(
     snapshot: Snapshot, uses: Iterable[ImageUse]
 ) -> Iterator[tuple[ImageUse, TrustRuleSpec, Verification]]:
     """Yields each image that is not known to be signed as its trust rule demands, with that rule and what is known."""
-    if not has_rules(snapshot):
+    if not has_trust_rules(snapshot):
         return
     for use in dict.fromkeys(uses):
         if (rule := trust_rule_for(snapshot, use.image)) and not is_signed(

@@ -66,7 +66,7 @@ def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:
         raise InUse(f'secret "{secret.spec.name}" is used by backups; turn them off first: {command}')
 
 
-def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.FileSpec) -> None:
+def check_secret_still_opens_backups(snapshot: Snapshot, old: types.FileSpec, new: types.FileSpec) -> None:
     """Refuses a secret's new content if it would lock the swarm out of its backups.
 
     Raises InvalidArgument, FailedPrecondition."""
@@ -98,7 +98,7 @@ def _command_to_update_plan(subject: Subject) -> str:
     )
 
 
-def volume_with_backups(snapshot: Snapshot, name: str) -> types.Volume:
+def find_volume_with_backup_plan(snapshot: Snapshot, name: str) -> types.Volume:
     """The volume of this name. Raises FailedPrecondition unless it has scheduled backups."""
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is None or not volume.spec.backups.target:
@@ -111,7 +111,7 @@ def volume_with_backups(snapshot: Snapshot, name: str) -> types.Volume:
 
 def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
     """The change that asks for a backup of the volume now. Raises FailedPrecondition."""
-    changed = copy_of(volume_with_backups(snapshot, name))
+    changed = copy_of(find_volume_with_backup_plan(snapshot, name))
     if is_on_standby(snapshot.cluster) or is_primary_lost(snapshot, changed) or changed.home.conflict:
         raise FailedPrecondition(f'volume "{name}" cannot be backed up: {why_backup_cannot_start(snapshot, changed)}')
     changed.backup.requested += 1
@@ -120,7 +120,7 @@ def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
 
 def record_restore_from_backup(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]:
     """The change that records that the volume was restored from a backup. Raises FailedPrecondition."""
-    changed = copy_of(volume_with_backups(snapshot, name))
+    changed = copy_of(find_volume_with_backup_plan(snapshot, name))
     changed.rewind.CopyFrom(rewind)
     if node := snapshot.nodes.get(changed.home.node_id):  # the restore shows that this node has the repository
         changed.backup.node_id, changed.backup.node_name = node.id, node_name(node)

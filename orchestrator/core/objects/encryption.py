@@ -18,14 +18,14 @@ def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: Clus
     if after.encryption.enabled and not before.encryption.enabled:
         _check_wireguard_ports_free(snapshot, "the swarm")
     is_turned_off = before.encryption.enabled and not after.encryption.enabled
-    if is_turned_off and (names := _listed_node_names(node for node in snapshot.nodes if node.behind_nat)):
+    if is_turned_off and (names := _summarize_node_names(node for node in snapshot.nodes if node.behind_nat)):
         raise FailedPrecondition(
             f"encryption cannot be turned off, because nodes behind NAT need it ({names}); remove these nodes first"
         )
     if (
         is_turned_off
         and len(snapshot.nodes) > 1
-        and (names := _listed_node_names(filter(has_ipv6_tunnel, snapshot.nodes)))
+        and (names := _summarize_node_names(filter(has_ipv6_tunnel, snapshot.nodes)))
     ):
         raise FailedPrecondition(
             f"encryption cannot be turned off, because overlay networks need it on nodes with IPv6 addresses ({names}); "
@@ -54,5 +54,5 @@ def _check_wireguard_ports_free(snapshot: Snapshot, what: str) -> None:
             )
 
 
-def _listed_node_names(nodes: Iterable[Node]) -> str:
+def _summarize_node_names(nodes: Iterable[Node]) -> str:
     return some_of(sorted(map(node_name, nodes)))

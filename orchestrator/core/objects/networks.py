@@ -7,7 +7,7 @@ from swarm.network.subnets import is_summary
 from swarm.specs.containers.stopping import stop_timeout
 from swarm.v1 import types_pb2
 
-from orchestrator.core.allocator.hosts import first_node_in_subnet, host_networks_of
+from orchestrator.core.allocator.hosts import host_networks_of, oldest_node_in_subnet
 from orchestrator.core.allocator.networks import is_encrypted
 from orchestrator.core.objects.encryption import check_encrypted_network
 from orchestrator.core.objects.in_use import check_removable
@@ -31,7 +31,7 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
     check_encrypted_network(snapshot, spec)
     if spec.subnet:
         subnet = parse_subnet("subnet", spec.subnet)
-        if (within := first_node_in_subnet(subnet, snapshot.nodes)) is not None:
+        if (within := oldest_node_in_subnet(subnet, snapshot.nodes)) is not None:
             node, address = within
             raise InvalidArgument(
                 f'subnet: network "{spec.name}": {spec.subnet} contains the address {address} of node '

@@ -31,7 +31,7 @@ from orchestrator.core.objects.in_use import Uses, blocked_rollback_warnings, ch
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.services.secret_variables import check_rotated_secret_variables
 from orchestrator.core.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
-from orchestrator.core.store.hidden import field_values_at, keep_hidden_fields
+from orchestrator.core.store.hidden import copy_missing_hidden_fields, field_values_at
 from orchestrator.validation import trust
 from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_OBJECT_NAME, MAX_SECRET_BYTES, check_file_spec
 from orchestrator.validation.sources import check_source_spec
@@ -82,7 +82,7 @@ class Checks:
 PLAIN: dict[Kind[Any], Checks] = {
     kinds.SECRET: Checks(
         spec=check_file_spec(1, MAX_SECRET_BYTES),
-        update=backups.check_secret_update,
+        update=backups.check_secret_still_opens_backups,
         removal=_check_secret_removal,
     ),
     kinds.TRUST_RULE: Checks(check_rule_name, spec=trust.check_rule, creation=_check_trust_rule_limit),
@@ -156,7 +156,7 @@ def update_object(
         )
     changed = copy_of(stored)
     changed.spec.CopyFrom(unpack_spec(kind, request.spec))
-    keep_hidden_fields(changed, stored)
+    copy_missing_hidden_fields(changed, stored)
     if changed.spec.name != name:
         raise InvalidArgument(f'name: {kind.name} "{name}" cannot be renamed; create another')
     _check_spec(kind, changed.spec)
@@ -186,11 +186,11 @@ def removal_warnings(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Iterator[
     """Yields a warning if a service could no longer roll back after the removal of this object."""
     if STACK_LABEL not in obj.spec.labels:  # the releases of a stack keep its own objects
         yield from blocked_rollback_warnings(
-            snapshot, f'{kind.name} "{obj.spec.name}"', _make_usage_test(snapshot, kind, obj)
+            snapshot, f'{kind.name} "{obj.spec.name}"', _make_uses_object_predicate(snapshot, kind, obj)
         )
 
 
-def _make_usage_test(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
+def _make_uses_object_predicate(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
     """A function that says whether a service's spec uses any version of the object."""
     keys = {(kind, version.id) for version in snapshot.table(kind).versions(obj.spec.name)}
 
@@ -208,7 +208,7 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
     """Removes all versions of an object, and the objects that depend on it.
 
     Raises InUse, and what the kind's `removal` check raises."""
-    versions, uses = snapshot.table(kind).versions(obj.spec.name), _make_usage_test(snapshot, kind, obj)
+    versions, uses = snapshot.table(kind).versions(obj.spec.name), _make_uses_object_predicate(snapshot, kind, obj)
     check_removable(snapshot, f'{kind.name} "{obj.spec.name}"', uses, obj.spec.labels.get(STACK_LABEL, ""))
     PLAIN[kind].removal(snapshot, obj)
     return [Remove(*kinds.key_of(each)) for each in (*versions, *PLAIN[kind].dependents(snapshot, obj))]

@@ -28,7 +28,7 @@ class VolumeSnapshotPlan(NamedTuple):
     warnings: list[str]
 
 
-def ask_for_volume_snapshots(release: Release, now: float) -> bool:
+def request_snapshots_and_check_if_due(release: Release, now: float) -> bool:
     """Notes in a one-way `release` that it needs volume snapshots. Returns whether it must wait for them."""
     if release.one_way and not release.restores and not release.HasField("snapshots"):
         # A new database's own volume snapshot may get the name of the current second.

@@ -17,7 +17,7 @@ from orchestrator.core.objects.backups import check_backup_secret
 from orchestrator.core.objects.in_use import check_unused
 from orchestrator.core.services.references import check_volume_driver
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.single_writers import check_single_writer_label
+from orchestrator.core.volumes.single_writers import check_labelled_volume_has_one_writer
 from orchestrator.core.volumes.slots import local_volume_names, nodes_last_using_volume
 from orchestrator.core.volumes.usage import mounts_volume
 
@@ -31,7 +31,7 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
     if not is_volume_name(spec.name):
         raise InvalidArgument(f"name: {spec.name!r} is too short; no task could mount this volume")
     check_backup_secret(snapshot, spec.backups)
-    check_single_writer_label(snapshot, spec)
+    check_labelled_volume_has_one_writer(snapshot, spec)
     mounts = [each for one in snapshot.services for each in volume_mounts(one.spec.task) if each.source == spec.name]
     for mount in mounts:
         check_volume_driver(mount, spec)
@@ -60,7 +60,7 @@ def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpe
             f'options: the driver and options of volume "{old.name}" cannot change; create another volume'
         )
     check_backup_secret(snapshot, new.backups)
-    check_single_writer_label(snapshot, new)
+    check_labelled_volume_has_one_writer(snapshot, new)
     if new.copies.count or new.backups.target:
         check_one_primary_node(snapshot, new.name)
 

@@ -26,12 +26,12 @@ def node_reference(snapshot: Snapshot, node: Node) -> str:
     return node.id if name in snapshot.nodes else node_word(node, snapshot.nodes.named(name))
 
 
-def node_references(snapshot: Snapshot, node_ids: Iterable[str]) -> str:
+def format_node_names(snapshot: Snapshot, node_ids: Iterable[str]) -> str:
     """The names of the nodes as a list for a sentence of advice. A removed node appears with its id."""
     return some_of(sorted(node_reference(snapshot, snapshot.nodes.get(id_) or Node(id=id_)) for id_ in node_ids))
 
 
-def reported_advice(snapshot: Snapshot, node: Node, advice: str) -> str:
+def displayable_advice_from_node(snapshot: Snapshot, node: Node, advice: str) -> str:
     """The remedy that a node has reported with one of its problems, in the form in which users may see it.
 
     Workers are not trusted, so their text is shown as a quotation, unless it is one of the known standard texts.

@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import Mount, Service
 from orchestrator.core.store import Snapshot
 
 
-def find_cache_user(snapshot: Snapshot, name: str) -> Service | None:
+def find_service_using_as_cache(snapshot: Snapshot, name: str) -> Service | None:
     """The service that uses the volume as a cache, or None. `name` may have placeholders.
 
     That service must be the only one that mounts the volume, apart from the commands of `service run`. All its mounts

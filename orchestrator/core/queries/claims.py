@@ -28,7 +28,7 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.queries.pods import merged_pod_revision, pod_revision_of, sidecar_revisions_of
+from orchestrator.core.queries.pods import merged_pod_revision, revision_with_listed_sidecars, sidecar_revisions_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS
@@ -87,7 +87,7 @@ def _was_placed(task: Task) -> bool:
 
 def resource_claims_on_node(snapshot: Snapshot, node_id: str) -> Iterator[SlotResourceClaim]:
     """The resources and ports that the node keeps for exited tasks whose replacements do not exist yet."""
-    for revision_id, needs_more in snapshot.tasks.exited_groups(node_id):
+    for revision_id, needs_more in snapshot.tasks.groups_of_exited_tasks(node_id):
         revision = snapshot.revisions.get(revision_id)
         if revision is not None and (needs_more or revision.spec.task.reservations.ByteSize()):
             for task in snapshot.tasks.in_exited_group(node_id, revision_id, needs_more):
@@ -131,13 +131,15 @@ def resource_claims_for_rollback(snapshot: Snapshot, service: Service) -> Iterat
             if replaced and not holds_node_resources(replaced[-1])
             else None
         )
-        if claim and (rest := _surplus_of_claim(snapshot, placed[-1], claim)):
+        if claim and (rest := _claim_unneeded_by_successor(snapshot, placed[-1], claim)):
             yield rest if placed[-1].node_id == claim.task.node_id else claim
 
 
-def _surplus_of_claim(snapshot: Snapshot, successor: Task, claim: SlotResourceClaim) -> SlotResourceClaim | None:
+def _claim_unneeded_by_successor(
+    snapshot: Snapshot, successor: Task, claim: SlotResourceClaim
+) -> SlotResourceClaim | None:
     """The resources and ports that a slot has kept, but that its new task does not need. None if it needs them all."""
-    pod = pod_revision_of(snapshot, successor)
+    pod = revision_with_listed_sidecars(snapshot, successor)
     old, new = claim.resources, pod.spec.task.reservations if pod else Resources()
     rest = Resources(
         nano_cpus=max(0, old.nano_cpus - new.nano_cpus), memory_bytes=max(0, old.memory_bytes - new.memory_bytes)

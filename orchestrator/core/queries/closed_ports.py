@@ -13,7 +13,7 @@ def has_route_to_closed_port(service: Service, task: Task) -> bool:
     return started_with_closed_port(task.status) and not _listens_on_all_route_ports(service, task)
 
 
-def update_shown_route_problem(service: Service | None, shown: Task) -> None:
+def append_or_clear_route_problem(service: Service | None, shown: Task) -> None:
     """Appends the task's `route_problem` to its status message, or clears it if all routes now lead to open ports.
 
     `shown` is changed in place, so it must be a copy of the stored task."""

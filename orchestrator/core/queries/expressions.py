@@ -25,7 +25,7 @@ def promql_scope_of(snapshot: Snapshot, service: Service) -> Scope:
     return Scope("stack", stack) if is_own else Scope("service", name)
 
 
-def active_alerts(snapshot: Snapshot, service: Service) -> list[Alert]:
+def alerts_to_evaluate(snapshot: Snapshot, service: Service) -> list[Alert]:
     """The service's alerts that Prometheus must evaluate. Empty if it is stopped, being removed, or in a cloned stack."""
     if not service.spec.alerts or service.removing or service.stopped or find_owning_clone(snapshot, service.spec.name):
         return []

@@ -23,7 +23,7 @@ def why_cannot_hold_floating_address(node: Node) -> str:
     return "it is behind NAT" if node.behind_nat else ""
 
 
-def floating_address_election(snapshot: Snapshot) -> Election | None:
+def floating_address_election_settings(snapshot: Snapshot) -> Election | None:
     """The settings with which the proxy nodes elect the one that holds the floating addresses.
 
     None if there are no floating addresses. Also None in a swarm that was restored from a backup and not yet resumed,

@@ -38,7 +38,7 @@ def is_from_original_swarm(snapshot: Snapshot, meta: Meta) -> bool:
     return all(meta.created_index < node.meta.created_index for node in new_nodes)
 
 
-def nodes_refusing_task(snapshot: Snapshot, spec: TaskSpec) -> dict[str, Waiting]:
+def isolated_nodes_refusing_task(snapshot: Snapshot, spec: TaskSpec) -> dict[str, Waiting]:
     """The isolated nodes that must not start a task with this spec, because it could bypass their isolation.
 
     The result maps each node's id to the reason that the task's status shows."""
@@ -58,10 +58,10 @@ def _isolation_bypasses(snapshot: Snapshot, spec: TaskSpec) -> Iterator[str]:
     if sends_to_server(spec.log):
         yield f"the log driver {spec.log.name}"
     for container in containers_of(spec):
-        yield from _access_to_host(container)
+        yield from _settings_with_host_access(container)
 
 
-def _access_to_host(container: ContainerSpec) -> Iterator[str]:
+def _settings_with_host_access(container: ContainerSpec) -> Iterator[str]:
     """Yields each setting that lets the container change its address or act on its host."""
     if container.privileged:
         yield "its privileges"

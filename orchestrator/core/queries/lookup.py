@@ -96,7 +96,7 @@ def _tasks_named(snapshot: Snapshot, reference: str) -> Sequence[types_pb2.Task]
         return ()
     key = int(place) if place.isdecimal() else place
     tasks = snapshot.tasks.in_slot(service.id, (service.runs[-1].number, key) if service.runs else key)
-    return (current_task(tasks),) if tasks else ()
+    return (newest_task_preferring_live(tasks),) if tasks else ()
 
 
 def _find_unique[ObjectT: StoreObject](
@@ -127,6 +127,6 @@ def _suggest_full_name(objects: Iterable[Any], key: str) -> str:
     return f"did you mean {' or '.join(sorted(names)[:MAX_LISTED])}?" if names else ""
 
 
-def current_task(tasks: Sequence[types_pb2.Task]) -> types_pb2.Task:
+def newest_task_preferring_live(tasks: Sequence[types_pb2.Task]) -> types_pb2.Task:
     """The task that represents a slot: its newest live task, else its newest. `tasks` are sorted, oldest first."""
     return next((task for task in reversed(tasks) if is_live(task)), tasks[-1])

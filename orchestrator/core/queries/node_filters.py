@@ -32,7 +32,7 @@ from orchestrator.core.queries.mesh_keys import RequiredMeshKey, mesh_key_for_ta
 from orchestrator.core.queries.plugins import volume_driver_on_node, volume_plugins_of
 from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.queries.priority import has_low_priority
-from orchestrator.core.queries.replica_volumes import exclusive_volumes
+from orchestrator.core.queries.replica_volumes import volumes_keeping_replicas_apart
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.queries.task_networks import is_ingress
 from orchestrator.core.store import Snapshot
@@ -198,7 +198,7 @@ def all_node_requirements(snapshot: Snapshot, service_id: str, spec: TaskSpec) -
             demand, resources=Resources(generic=spec.reservations.generic, shared=spec.reservations.shared)
         )
     pod = (service, *sidecars_of(snapshot, service_id)) if service and spec.container.mounts else ()
-    if name := next((name for each in pod for name in exclusive_volumes(snapshot, each)), ""):
+    if name := next((name for each in pod for name in volumes_keeping_replicas_apart(snapshot, each)), ""):
         demand = replace(demand, max_replicas_per_node=1, exclusive_volume=name)
     team = snapshot.teams.owner_of(service.spec.name) if service else None
     if team is None:

@@ -113,7 +113,7 @@ def _belongs_to_pod(sidecar: Service, main: Service) -> bool:
     return is_replicated and own.mode.replicated.replicas == other.mode.replicated.replicas
 
 
-def is_update_held(sidecar: Service) -> bool:
+def is_update_waiting_or_paused(sidecar: Service) -> bool:
     """Whether the sidecar's update waits or is paused, so that new pods must not get its current revision yet."""
     return sidecar.waiting or is_paused(sidecar)
 
@@ -130,7 +130,7 @@ def next_sidecar_revision_ids(snapshot: Snapshot, service_id: str, old: Task | N
     listed = {} if old is None else sidecar_revisions_of(snapshot, old)
     revision_ids = []
     for sidecar in sidecars_of(snapshot, service_id):
-        if sidecar.id in listed and (is_update_held(sidecar) or not is_update):
+        if sidecar.id in listed and (is_update_waiting_or_paused(sidecar) or not is_update):
             revision_ids.append(listed[sidecar.id].id)
         elif not sidecar.waiting:
             revision_ids.append(sidecar.revision_id)
@@ -168,7 +168,7 @@ def merged_pod_revision(revision: ServiceRevision, sidecars: Iterable[ServiceRev
     return whole
 
 
-def planned_pod_revision(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
+def revision_with_all_sidecars(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
     """The task's revision, merged with those of all its service's sidecars, even of those that will start later."""
     revision, listed = snapshot.revisions.get(task.revision_id), sidecar_revisions_of(snapshot, task)
     sidecars = sidecars_of(snapshot, task.service_id)
@@ -177,7 +177,7 @@ def planned_pod_revision(snapshot: Snapshot, task: Task) -> ServiceRevision | No
     )
 
 
-def pod_revision_of(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
+def revision_with_listed_sidecars(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
     """The task's revision, merged with the revisions of the sidecars that the task lists (`Task.sidecars`)."""
     revision = snapshot.revisions.get(task.revision_id)
     return revision and merged_pod_revision(revision, sidecar_revisions_of(snapshot, task).values())

@@ -14,7 +14,7 @@ from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.storage.writers import source_of
 from swarm.v1.types_pb2 import EarlierRole, Service, ServiceSpec
 
-from orchestrator.core.queries.roles import earlier_role_of, role_of
+from orchestrator.core.queries.roles import role_of, role_recorded_by_upgrade
 from orchestrator.core.queries.volumes import mount_pins_tasks
 from orchestrator.core.store import Snapshot
 
@@ -35,7 +35,7 @@ def volume_sharing_of(snapshot: Snapshot, service: Service) -> VolumeSharing:
         return VolumeSharing.EXCLUSIVE
     if asks_for_own_volumes(spec):
         return VolumeSharing.SEPARATE
-    if recorded := earlier_role_of(snapshot, service).replicas:
+    if recorded := role_recorded_by_upgrade(snapshot, service).replicas:
         return VolumeSharing.SHARED if recorded == EarlierRole.REPLICAS_SHARED else VolumeSharing.SEPARATE
     if not volumes_written_by_all_replicas(snapshot, spec):  # readers follow their volume
         return VolumeSharing.SEPARATE if names_slot(spec) or role.is_database else VolumeSharing.SHARED
@@ -47,7 +47,7 @@ def volume_sharing_of(snapshot: Snapshot, service: Service) -> VolumeSharing:
     )
 
 
-def has_several_tasks(service: Service) -> bool:
+def may_have_several_tasks(service: Service) -> bool:
     """Whether the service has several replicas, may get them by autoscaling, or has extra tasks for a canary release."""
     return most_replicas(service.spec) > 1 or bool(service.canary.tasks)
 
@@ -59,9 +59,9 @@ def volumes_written_by_all_replicas(snapshot: Snapshot, spec: ServiceSpec) -> li
     return [name for name in _volumes_shared_on_node(snapshot, spec) if "{{" not in name]
 
 
-def exclusive_volumes(snapshot: Snapshot, service: Service) -> list[str]:
+def volumes_keeping_replicas_apart(snapshot: Snapshot, service: Service) -> list[str]:
     """The sorted names of the volumes that keep the replicas of a database on different nodes. Empty for other services."""
-    names = _volumes_shared_on_node(snapshot, service.spec) if has_several_tasks(service) else []
+    names = _volumes_shared_on_node(snapshot, service.spec) if may_have_several_tasks(service) else []
     return names if names and volume_sharing_of(snapshot, service) is VolumeSharing.EXCLUSIVE else []
 
 

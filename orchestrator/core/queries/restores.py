@@ -56,7 +56,7 @@ def describe_restore_wait(snapshot: Snapshot, stack: Stack) -> str:
     return f"the swarm has replaced the files of {some_of(left)}" if left else "its volumes are assigned to a node"
 
 
-def are_backups_being_restored(snapshot: Snapshot, volume: str) -> bool:
+def are_backups_needed_by_restore_or_clone(snapshot: Snapshot, volume: str) -> bool:
     """Whether a backup of this volume is still needed to restore a stack, or to fill a cloned stack with data.
 
     The scheduled test restores of backups use such cloned stacks too."""

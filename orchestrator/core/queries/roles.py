@@ -16,7 +16,7 @@ from swarm.specs.storage.volumes import is_cache_path
 from swarm.specs.storage.writers import has_writable_mount, writable_paths, written_data, written_volumes
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.queries.caches import find_cache_user
+from orchestrator.core.queries.caches import find_service_using_as_cache
 from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.store import Snapshot
 
@@ -79,7 +79,7 @@ def is_database(snapshot: Snapshot, service: types.Service) -> bool:
     return role_of(snapshot, service).is_database
 
 
-def earlier_role_of(snapshot: Snapshot, service: types.Service) -> types.EarlierRole:
+def role_recorded_by_upgrade(snapshot: Snapshot, service: types.Service) -> types.EarlierRole:
     """How an earlier version of swarmctl treated the service's data, as the upgrade has recorded it.
 
     Empty if the service's label `swarm.database` has changed since."""
@@ -92,9 +92,9 @@ def is_cache_volume(snapshot: Snapshot, name: str) -> bool:
     A database's volume is never a cache."""
     known = _CACHES.setdefault(snapshot, {})
     if name not in known:
-        user = find_cache_user(snapshot, name)
+        user = find_service_using_as_cache(snapshot, name)
         known[name] = user is not None and not (
-            is_database(snapshot, user) or earlier_role_of(snapshot, user).keeps_caches
+            is_database(snapshot, user) or role_recorded_by_upgrade(snapshot, user).keeps_caches
         )
     return known[name]
 

@@ -30,7 +30,7 @@ def services_with_routes(snapshot: Snapshot) -> tuple[Service, ...]:
     return (*snapshot.services.routed(), console) if console else snapshot.services.routed()
 
 
-def closed_login_message(snapshot: Snapshot, spec: ServiceSpec) -> str:
+def login_without_console_message(snapshot: Snapshot, spec: ServiceSpec) -> str:
     """The message for a service whose routes have the option `login` while the console, which logs visitors in, is off.
 
     Such routes let nobody in. Empty if the console is on, or if no route has that option."""

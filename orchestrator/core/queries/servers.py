@@ -9,7 +9,7 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.v1.types_pb2 import Service, Task
 
 
-def is_public(service: Service) -> bool:
+def has_domain_or_published_port(service: Service) -> bool:
     """Whether the service has a domain or a published port."""
     return bool(service.spec.routes or service.spec.ports)
 
@@ -17,4 +17,4 @@ def is_public(service: Service) -> bool:
 def is_server(service: Service, tasks: Iterable[Task]) -> bool:
     """Whether the service has a domain or a published port, or one of its `tasks` has listened on a port. False for a job."""
     has_listened = (task.status.open_ports or task.expected.ports for task in tasks)
-    return not is_job(service.spec) and (is_public(service) or any(has_listened))
+    return not is_job(service.spec) and (has_domain_or_published_port(service) or any(has_listened))

@@ -36,10 +36,10 @@ def gets_lease(snapshot: Snapshot, task: Task) -> bool:
     """
     if task.lease != TASK_LEASE_RENEWED or is_ended(task):
         return False
-    return task.status.state == TASK_STATE_RUNNING or awaited_predecessor(snapshot, task) is None
+    return task.status.state == TASK_STATE_RUNNING or oldest_task_blocking_lease(snapshot, task) is None
 
 
-def awaited_predecessor(snapshot: Snapshot, task: Task) -> Task | None:
+def oldest_task_blocking_lease(snapshot: Snapshot, task: Task) -> Task | None:
     """The oldest task that keeps this one from getting its lease."""
     return min(
         (other for other in mutually_exclusive_tasks(snapshot, task) if _creation_order(other) < _creation_order(task)),

@@ -45,11 +45,11 @@ class NodeTally:
         for each in avoid:
             self.avoided.setdefault(each.service, set()).add((service, each.preferred))
 
-    def offered_resources(self, kind: str) -> GenericResource:
+    def offered_generic_resources(self, kind: str) -> GenericResource:
         """The node's generic resources of this kind, such as its GPUs, whether or not they are in use."""
         return offer_for(kind, self.node.description.resources.generic)
 
-    def free_resources(self, kind: str, given_up: Iterable[GenericResource] = ()) -> tuple[int, list[str]]:
+    def free_generic_resources(self, kind: str, given_up: Iterable[GenericResource] = ()) -> tuple[int, list[str]]:
         """The number of free generic resources of a kind, and their ids if they have any.
 
         The result also includes `given_up`, the resources that a stopping task is about to release."""
@@ -57,7 +57,7 @@ class NodeTally:
         for each in given_up:
             if each in held:
                 held.remove(each)
-        offer, taken = self.offered_resources(kind), {id_ for each in held for id_ in each.ids}
+        offer, taken = self.offered_generic_resources(kind), {id_ for each in held for id_ in each.ids}
         ids = [id_ for id_ in offer.ids if id_ not in taken]
         return len(ids) if offer.ids else offer.count - sum(each.count for each in held), ids
 
@@ -69,15 +69,15 @@ class NodeTally:
         Nothing is reserved. `given_up`, which a stopping task is about to release, may be chosen too."""
         chosen = []
         for each in wanted.shared:
-            offer = self.offered_resources(each.kind)
+            offer = self.offered_generic_resources(each.kind)
             ids = [each.wanted_id] if each.wanted_id else self._least_used_first(offer.kind, offer.ids)[: each.count]
             if len(ids) < each.count or not {*offer.ids, *offer.aliases}.issuperset(ids):
                 return None
             chosen.append(GenericResource(kind=offer.kind, ids=ids))
-        for kind in dict.fromkeys(self.offered_resources(each.kind).kind for each in wanted.generic):
-            alike = [each for each in wanted.generic if self.offered_resources(each.kind).kind == kind]
+        for kind in dict.fromkeys(self.offered_generic_resources(each.kind).kind for each in wanted.generic):
+            alike = [each for each in wanted.generic if self.offered_generic_resources(each.kind).kind == kind]
             count, named = sum(each.count for each in alike), {each.wanted_id for each in alike} - {""}
-            free, ids = self.free_resources(kind, given_up)
+            free, ids = self.free_generic_resources(kind, given_up)
             if count > free or not named.issubset(ids):
                 return None
             ids = [*sorted(named), *(id_ for id_ in self._least_used_first(kind, ids) if id_ not in named)]

@@ -85,6 +85,6 @@ def is_automatic_rollback(service: types.Service) -> bool:
     return is_rollback(service) and service.update_status.cause != types.UPDATE_CAUSE_REQUEST
 
 
-def was_rolled_back(service: types.Service) -> bool:
+def has_completed_automatic_rollback(service: types.Service) -> bool:
     """Whether a failed update was rolled back automatically."""
     return service.update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED and is_automatic_rollback(service)

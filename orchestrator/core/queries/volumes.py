@@ -16,21 +16,21 @@ from orchestrator.core.queries.roles import is_cache_mount, is_cache_volume
 from orchestrator.core.store import Snapshot
 
 
-def volume_named(snapshot: Snapshot, name: str) -> Volume:
+def stored_volume_or_placeholder(snapshot: Snapshot, name: str) -> Volume:
     """The stored volume of this name, or one that has only the name if the managers store none."""
     return snapshot.volumes.by_name(name) or Volume(spec=VolumeSpec(name=name))
 
 
 def declaration_of(snapshot: Snapshot, mount: Mount) -> Volume:
     """The stored volume that the mount refers to, or one that has only its name if the managers store none."""
-    return snapshot.volumes.get(mount.declared.id) or volume_named(snapshot, mount.source)
+    return snapshot.volumes.get(mount.declared.id) or stored_volume_or_placeholder(snapshot, mount.source)
 
 
 def volume_pins_tasks(snapshot: Snapshot, name: str, mounted: Iterable[VolumeSpec]) -> bool:
     """Whether tasks must run on the node that has the volume, because it is a local directory and not a cache.
 
     `mounted` are the volume specs in its mounts."""
-    return binds(volume_named(snapshot, name).spec, *mounted) and not is_cache_volume(snapshot, name)
+    return binds(stored_volume_or_placeholder(snapshot, name).spec, *mounted) and not is_cache_volume(snapshot, name)
 
 
 def mount_pins_tasks(snapshot: Snapshot, mount: Mount, declared: Volume | None = None) -> bool:

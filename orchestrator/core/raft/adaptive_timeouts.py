@@ -66,7 +66,7 @@ class AdaptiveTimings:
         self._times.clear()
         self.delay = delay
 
-    def adjust(self, others: Iterable[str], needed: int) -> bool:
+    def rescale_if_delay_changed(self, others: Iterable[str], needed: int) -> bool:
         """Scales the timings to the delay of the slowest member of the fastest majority. Returns whether they changed.
 
         `others` are the connected voters. `needed` of them make a majority together with this member.

@@ -42,7 +42,7 @@ class Compaction(Configurations):
         self._snapshot_busy = False
         self._snapshot_not_before = float("-inf")
         self._kept_bytes = 0  # size of the log after the last compaction
-        self._checked = float("-inf"), 0  # when `_is_log_quiet` last checked, and the size of the log then
+        self._checked = float("-inf"), 0  # when `_is_log_idle_and_applied` last checked, and the size of the log then
         self._installing: pb.RaftSnapshotOffer | None = None
         super().__init__(*arguments)
 
@@ -70,11 +70,12 @@ class Compaction(Configurations):
         grown = self.applied_index() - covered
         added = self.journal.bytes_in_memory - self._kept_bytes
         if grown > 0 and (
-            self.compaction.is_due(grown, added) or (added >= self.compaction.quiet_bytes and self._is_log_quiet())
+            self.compaction.is_due(grown, added)
+            or (added >= self.compaction.quiet_bytes and self._is_log_idle_and_applied())
         ):
             self.take_snapshot()
 
-    def _is_log_quiet(self) -> bool:
+    def _is_log_idle_and_applied(self) -> bool:
         """Whether the log has hardly grown since the last check, and all its entries are applied.
 
         It checks at most once a second, and returns False in between.

@@ -146,7 +146,7 @@ class Core(HeartbeatPauses):
         alone_behind = self.role is RaftRole.LEADER and not self.voter_nodes and self.commit_index < self.last_index
         may_apply = self.applied_index() < self.commit_index and not self.is_installing_snapshot()
         may_ask = self._reads.has_new_reads and self._is_ready_leader()
-        if alone_behind or may_apply or may_ask or self.journal.dirty:
+        if alone_behind or may_apply or may_ask or self.journal.has_unsynced_records:
             due = now
         pause = 0.0 if self.is_handing_over() else self.paused_until - now
         seconds = max(0.0, min(longest, due - now, max(0.0, pause) + _LONGEST_WAIT))
@@ -170,7 +170,7 @@ class Core(HeartbeatPauses):
 
     def _sync_journal(self) -> None:
         """Syncs the journal. Meanwhile the observer sends keepalives, so that this member does not look dead."""
-        if not self.journal.dirty:
+        if not self.journal.has_unsynced_records:
             return
         leader = self.leader_node
         if self.role is RaftRole.LEADER:
@@ -178,7 +178,7 @@ class Core(HeartbeatPauses):
             peers = [node.id for node in self.peers()]
             message = pb.RaftMessage(append_entries=pb.AppendEntries(term=self.term, presence_only=True))
         else:
-            peers = [leader.id] if leader is not None and not self.journal.hard_state_dirty else []
+            peers = [leader.id] if leader is not None and not self.journal.has_unsynced_term_or_vote else []
             full = self._no_room_for is not None
             message = pb.RaftMessage(append_response=pb.AppendResponse(term=self.term, disk_full=full))
         self._observer.disk_sync_started(peers, message)
@@ -282,7 +282,7 @@ class Core(HeartbeatPauses):
 
     def send_message(self, node_id: str, message: pb.RaftMessage) -> bool:
         """Sends a message. It reveals our term, and perhaps our vote, so both are synced to the disk first."""
-        if self.journal.hard_state_dirty:
+        if self.journal.has_unsynced_term_or_vote:
             self.journal.sync()
         now = self.clock()
         message.sent, message.delay = int(now * 1000), int(self.adaptive.delay * 1000)

@@ -158,7 +158,7 @@ class Engine(SyncObj):  # type: ignore[misc]
     def adjust_timings(self) -> None:
         """Adapts the protocol's timeouts to the recent response times of the other managers."""
         others = [node.id for node in self.voter_nodes & self.connected]
-        if self.adaptive.adjust(others, (len(self.voter_nodes) + 1) // 2):
+        if self.adaptive.rescale_if_delay_changed(others, (len(self.voter_nodes) + 1) // 2):
             log.info(
                 "managers respond within %.2f s, so the election timeout is now %.1f s",
                 self.adaptive.delay,

@@ -5,7 +5,7 @@ These rules fix the defects E, F, G and J of `pysyncobj` (see docs/internals/raf
 1. The journal is append-only. A truncation is a record and overwrites nothing. Old segments are removed whole, oldest
    first. So a crash between any two writes leaves a readable journal.
 2. A record is durable only after `sync` has returned. `entries_synced` is the last durable entry. The protocol checks
-   `hard_state_dirty` at each send, so the term and the vote are durable before a message reveals them.
+   `has_unsynced_term_or_vote` at each send, so the term and the vote are durable before a message reveals them.
 3. A tail that was never synced is cut off. Any other unreadable record is an error that names the file and the byte.
 4. Space is allocated before it is used: `reserve` raises DiskFull before anything has changed. A margin stays free for
    terms, votes and a leader's first entry.
@@ -165,12 +165,12 @@ class Journal(LibraryJournal):  # type: ignore[misc]
     # ---- called by the core
 
     @property
-    def dirty(self) -> bool:
+    def has_unsynced_records(self) -> bool:
         """Whether some records are not synced yet."""
         return bool(self._pending)
 
     @property
-    def hard_state_dirty(self) -> bool:
+    def has_unsynced_term_or_vote(self) -> bool:
         """Whether a crash would forget the current term or vote."""
         return self._hard_state_dirty
 

@@ -83,7 +83,7 @@ class RaftNode(Consensus):
         self._executor = concurrent.futures.ThreadPoolExecutor(1, thread_name_prefix="raft-background")
         self._lock: IO[bytes] | None = None
         self._leadership = self._published = Leadership(0, "", False, False)  # the second is that of the tick thread
-        self._stalls = StallWatch(self._stall_changed)
+        self._stalls = StallWatch(self._on_log_stall_changed)
         self._configuration = pb.RaftConfiguration()
         self._on_leadership: list[Callable[[Leadership], None]] = []
         self._on_failure: list[Callable[[SwarmError], None]] = []
@@ -242,7 +242,7 @@ class RaftNode(Consensus):
         """
         return self._stalls.is_stalled and len(self._configuration.members) > 1
 
-    def _stall_changed(self) -> None:
+    def _on_log_stall_changed(self) -> None:
         if self._stalls.is_stalled:
             log.warning("this manager's Raft log has stopped advancing; check whether its disk is full or hangs")
         else:
@@ -263,9 +263,9 @@ class RaftNode(Consensus):
 
     def _set_configuration(self, configuration: pb.RaftConfiguration) -> None:
         self._configuration, self.announced_addresses = configuration, {}
-        self._members_changed()
+        self._notify_members_changed()
 
-    def _members_changed(self) -> None:
+    def _notify_members_changed(self) -> None:
         self._wake_waiters()
         for callback in list(self._on_members):
             callback(self.members())
@@ -396,7 +396,7 @@ class RaftNode(Consensus):
         if membership.has_other_address(self._configuration, member):
             self._links.post(self._links.try_address, member.node_id, member.address)
             self.announced_addresses[member.node_id] = member.address
-            self._members_changed()
+            self._notify_members_changed()
 
     def is_voter(self, node_id: str) -> bool:
         return node_id in membership.voters(self._configuration)

@@ -39,13 +39,13 @@ class StallWatch:
 
     def start(self) -> None:
         self._checked_at = time.monotonic()
-        self._timer = asyncio.get_running_loop().call_later(aligned(INTERVAL), self._check)
+        self._timer = asyncio.get_running_loop().call_later(aligned(INTERVAL), self._update_stalled_state)
 
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _check(self) -> None:
+    def _update_stalled_state(self) -> None:
         self.start()
         self._missed += 1
         if self.is_stalled != (self._missed > CHECKS):

@@ -229,9 +229,9 @@ class GrpcLinks(Links):
         if self._loop is not None and not self._is_pinging and now >= self._pinged_at + _PING_PERIOD:
             self._pinged_at, self._is_pinging = now, True
             with contextlib.suppress(RuntimeError):  # the event loop is closed
-                self._loop.call_soon_threadsafe(self._loop_responded)
+                self._loop.call_soon_threadsafe(self._record_loop_ping_answer)
 
-    def _loop_responded(self) -> None:
+    def _record_loop_ping_answer(self) -> None:
         if self._loop_delay() > _LOOP_LATE:
             self._late_until = (
                 self.clock.monotonic() + _LOOP_LATE

@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.queries.clones import closed_egress
 from orchestrator.core.queries.isolated_nodes import is_isolated_node
 from orchestrator.core.queries.node_filters import Refusals, all_node_requirements, explain_unsuitable_node
-from orchestrator.core.queries.pods import pod_revision_of, sidecar_revisions_of, sidecar_task
+from orchestrator.core.queries.pods import revision_with_listed_sidecars, sidecar_revisions_of, sidecar_task
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId, forms_quorum, member_id
 from orchestrator.core.queries.tallies import NodeTally
@@ -94,7 +94,7 @@ class Assigner:
         """Assigns a task to its predecessor's node, with the resources that the predecessor holds or has released.
 
         None if the task does not fit there."""
-        if (leaving := self._predecessor_with_room(task, is_suitable)) is not None:
+        if (leaving := self._predecessor_whose_stop_makes_room(task, is_suitable)) is not None:
             return self._assign_in_place_of_predecessor(task, self.tallies[leaving.node_id], leaving)
         found = self.tallies.get(node_with_usable_reserve(self.snapshot, task, self.demand.resources))
         if found is None or not is_suitable(found) or self._has_predecessor_on(task, found):
@@ -109,7 +109,7 @@ class Assigner:
         slot = self.snapshot.tasks.in_slot(task.service_id, slot_key(task))
         return any(other.node_id == found.node.id and holds_node_resources(other) for other in slot)
 
-    def _predecessor_with_room(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Task | None:
+    def _predecessor_whose_stop_makes_room(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Task | None:
         """The predecessor of a task in its slot, if its node will have room for the task after the predecessor has stopped."""
         for other in self.snapshot.tasks.in_slot(task.service_id, slot_key(task)):
             found = self.tallies.get(other.node_id)
@@ -124,7 +124,7 @@ class Assigner:
 
     def _fits_after_stop_of(self, task: Task, other: Task, found: NodeTally) -> bool:
         """Whether `task` would fit on the node after its predecessor `other` has stopped."""
-        old = pod_revision_of(self.snapshot, other)
+        old = revision_with_listed_sidecars(self.snapshot, other)
         if old is None:
             return False
         held, wanted = old.spec.task.reservations, self.demand.resources
@@ -194,5 +194,5 @@ class Assigner:
         status.ClearField("remedy")
         status.at.CopyFrom(self.at)
         found.add_task(assigned, self.demand.resources, self.demand.avoid)
-        self.cache.note_node_changed(assigned.node_id, assigned.service_id)
+        self.cache.invalidate_rankings_of_node(assigned.node_id, assigned.service_id)
         return Update(assigned)

@@ -10,12 +10,12 @@ from orchestrator.core.scheduler.members import node_sort_key_for_move
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.copies import (
     can_receive_volume,
-    can_run_tasks,
+    meets_task_requirements,
     requirements_of_services_using,
     volumes_mounted_with,
 )
 from orchestrator.core.volumes.directories import directories_pinning_task
-from orchestrator.core.volumes.primary_nodes import copies_of, services_using_volume
+from orchestrator.core.volumes.primary_nodes import complete_copies_of, services_using_volume
 from orchestrator.core.volumes.slot_data import placeholder_task
 from orchestrator.core.volumes.slots import volume_locations_of_slot
 from orchestrator.core.volumes.stranded import SlotDataLocation, slot_locations_of_volume
@@ -36,7 +36,7 @@ def node_for_empty_volume(snapshot: Snapshot, volume: Volume) -> Node | None:
     ]
     beside = set(_nodes_with_other_data(snapshot, volume, places)) - left
     holders = {node.id for node in snapshot.nodes.with_volume(name)}
-    with_copy = {copy.node.id for copy in copies_of(snapshot, volume)}
+    with_copy = {copy.node.id for copy in complete_copies_of(snapshot, volume)}
 
     def rank(node: Node) -> tuple[bool, bool, bool, list[int], bool, int, str]:
         found = tally_node(snapshot, node)
@@ -47,7 +47,7 @@ def node_for_empty_volume(snapshot: Snapshot, volume: Volume) -> Node | None:
     able = (
         node
         for node in snapshot.nodes
-        if can_receive_volume(node) and can_run_tasks(node, demands) and node.id not in with_copy
+        if can_receive_volume(node) and meets_task_requirements(node, demands) and node.id not in with_copy
     )
     return min(able, key=rank, default=None)
 

@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.isolated_nodes import nodes_refusing_task
+from orchestrator.core.queries.isolated_nodes import isolated_nodes_refusing_task
 from orchestrator.core.queries.node_filters import Refusals, explain_no_suitable_node, explain_unsuitable_node
 from orchestrator.core.scheduler.assignment import Assigner
 from orchestrator.core.scheduler.placement import Placement
@@ -70,7 +70,7 @@ class RevisionPlacer:
     def __post_init__(self) -> None:
         self.snapshot, self.now, self.cache = self.assigner.snapshot, self.assigner.now, self.assigner.cache
         self.spec = self.assigner.revision.spec.task
-        self.closed = nodes_refusing_task(self.snapshot, self.spec)
+        self.closed = isolated_nodes_refusing_task(self.snapshot, self.spec)
         self.placement = Placement(self.assigner, self.sharing, self.closed)
         self.wakes: list[float] = []  # when tasks no longer wait for their data
 
@@ -142,7 +142,7 @@ class RevisionPlacer:
             if task.node_id and not (location and isinstance(location.data, Volume)):
                 yield from self._place_on_preassigned_node(task)
             elif location and not isinstance(location.data, SharedVolumes):
-                if not (yield from self._assign_to_data_node(task, location)):
+                if not (yield from self._try_assign_or_wait_for_data_node(task, location)):
                     free.append(task)
             else:
                 free.append(task)
@@ -152,7 +152,8 @@ class RevisionPlacer:
         elif self.sharing.linked.ids:
             for task in free:  # one by one, because the first may choose the node of the others
                 if not (
-                    (location := self._locate_data(task)) and (yield from self._assign_to_data_node(task, location))
+                    (location := self._locate_data(task))
+                    and (yield from self._try_assign_or_wait_for_data_node(task, location))
                 ):
                     yield from self.placement.place_anywhere([task])
         else:
@@ -183,7 +184,7 @@ class RevisionPlacer:
         best = [found.node.id for found in allowed if self.sharing.sharing_penalty(found) == nearest]
         return best or ([home] if home else [])
 
-    def _assign_to_data_node(self, task: Task, location: DataLocation) -> Generator[Change, None, bool]:
+    def _try_assign_or_wait_for_data_node(self, task: Task, location: DataLocation) -> Generator[Change, None, bool]:
         """Assigns a task to the node with its data, or lets it wait for that node. Returns False if any node will do."""
         if isinstance(location.data, SlotData | None) and (
             waiting := self._why_data_is_missing(task, location.node_id)

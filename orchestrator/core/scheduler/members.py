@@ -68,4 +68,4 @@ def node_sort_key_for_move(
     crowds = QuorumMemberCounts(snapshot, places if forms_quorum(snapshot, service) else {}, leaving)
     replicas = (node_id for id_, node_id in places.items() if node_id and id_[0] == service.id and id_ not in leaving)
     spread = TaskSpread(snapshot, service.spec.task.placement.spread, replicas)
-    return lambda node: [*crowds.on_node_and_in_zone(node), *spread.task_counts_around(node)]
+    return lambda node: [*crowds.on_node_and_in_zone(node), *spread.task_counts_in_branches_and_node(node)]

@@ -92,7 +92,7 @@ class NodeCache:
                         del self._nodes_of[service_id]
             if new is not None:
                 self.tallies[node_id] = new
-            self.note_node_changed(node_id, *(new.by_service if new is not None else ()))
+            self.invalidate_rankings_of_node(node_id, *(new.by_service if new is not None else ()))
         self._touched = set()
 
     @contextmanager
@@ -107,7 +107,7 @@ class NodeCache:
             self._touched.update(self.tallies)
             raise
 
-    def note_node_changed(self, node_id: str, *service_ids: str) -> None:
+    def invalidate_rankings_of_node(self, node_id: str, *service_ids: str) -> None:
         """Records that the node's tasks or free resources have changed, and that it now has tasks of these services."""
         self.explanations.clear()
         if node_id in self.tallies:
@@ -117,23 +117,23 @@ class NodeCache:
         for _, outdated in self._trees.values():
             outdated.add(node_id)
 
-    def hold_reservation(self, claim: SlotResourceClaim) -> HeldReservation | None:
+    def try_reserve_claim(self, claim: SlotResourceClaim) -> HeldReservation | None:
         """Subtracts a reservation from its node's free resources. Returns None if the node is gone or lacks them."""
         found = self.tallies.get(claim.task.node_id)
         if found is None or (devices := found.reserve_claim(claim)) is None:
             return None
-        self.note_node_changed(found.node.id)
+        self.invalidate_rankings_of_node(found.node.id)
         return HeldReservation(claim, devices)
 
     def release_reservation(self, hold: HeldReservation) -> None:
         node_id = hold.claim.task.node_id
         self.tallies[node_id].release_claim(hold.claim, hold.devices)
-        self.note_node_changed(node_id)
+        self.invalidate_rankings_of_node(node_id)
 
     @contextmanager
-    def holding_reservations(self, claims: Iterable[SlotResourceClaim]) -> Iterator[None]:
+    def claims_reserved_temporarily(self, claims: Iterable[SlotResourceClaim]) -> Iterator[None]:
         """Subtracts these reservations from their nodes' free resources for the duration of the `with` block."""
-        held = list(filter(None, map(self.hold_reservation, claims)))
+        held = list(filter(None, map(self.try_reserve_claim, claims)))
         try:
             yield
         finally:

@@ -24,7 +24,7 @@ def tasks_to_preempt(snapshot: Snapshot, task: Task, demand: NodeRequirements, n
     for found in nodes:
         if demand.why_node_is_unsuitable(found.node, Refusals()):
             continue
-        wanted = {found.offered_resources(each.kind).kind for each in demand.resources.generic}
+        wanted = {found.offered_generic_resources(each.kind).kind for each in demand.resources.generic}
         held, leaving = list(found.held), []
         for other in sorted(
             snapshot.tasks.with_ports_or_generic_resources(found.node.id), key=lambda each: (is_live(each), each.id)

@@ -11,7 +11,7 @@ from dataclasses import replace
 from swarm.v1.types_pb2 import Resources, Task
 
 from orchestrator.core.queries.claims import last_placed_task
-from orchestrator.core.queries.pods import pod_revision_of
+from orchestrator.core.queries.pods import revision_with_listed_sidecars
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.store import Snapshot
 
@@ -20,7 +20,7 @@ def node_with_usable_reserve(snapshot: Snapshot, task: Task, wanted: Resources) 
     """The id of the node on which an unplaced task may use the memory that the host reserves for itself. Empty if
     none."""
     placed = last_placed_task(snapshot, task)
-    if placed is None or (last := pod_revision_of(snapshot, placed)) is None:
+    if placed is None or (last := revision_with_listed_sidecars(snapshot, placed)) is None:
         return ""
     is_rollback = snapshot.revisions[task.revision_id].number < last.number
     return placed.node_id if is_rollback or wanted.memory_bytes <= last.spec.task.reservations.memory_bytes else ""

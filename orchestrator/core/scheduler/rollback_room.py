@@ -31,11 +31,14 @@ class RollbackReservations:
 
     def reservations_to_leave_free(self, revision: ServiceRevision) -> Iterator[SlotResourceClaim]:
         """Yields the reservations for rollbacks that the tasks of this revision must leave free."""
-        if self._freed_resources and self._rollback_scope_of(revision.spec) not in self._freed_resources:
-            yield from (claim for _, claims in sorted(self._freed_resources.items()) for claim in claims)
+        if (
+            self._claims_by_rollback_scope
+            and self._rollback_scope_of(revision.spec) not in self._claims_by_rollback_scope
+        ):
+            yield from (claim for _, claims in sorted(self._claims_by_rollback_scope.items()) for claim in claims)
 
     @cached_property
-    def _freed_resources(self) -> dict[tuple[str, str], list[SlotResourceClaim]]:
+    def _claims_by_rollback_scope(self) -> dict[tuple[str, str], list[SlotResourceClaim]]:
         found: dict[tuple[str, str], list[SlotResourceClaim]] = {}
         for service in self._undoable_services():
             with self.faults.guard(STEP, kinds.SERVICE, service.id):

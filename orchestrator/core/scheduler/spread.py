@@ -84,11 +84,11 @@ class TaskSpread:
         branches = branches_of(node, self._preferences)
         return [*branches, (*(branches[-1] if branches else ()), node.id)]
 
-    def task_counts_around(self, node: Node) -> list[int]:
+    def task_counts_in_branches_and_node(self, node: Node) -> list[int]:
         """The numbers of tasks in the node's branches, and last on the node. The next task belongs where this is lowest."""
         return [self._tasks[branch] for branch in self._branches_down_to_node(node)]
 
-    def most_crowded_first(self) -> list[int]:
+    def task_indexes_in_removal_order(self) -> list[int]:
         """The indexes of the tasks, in the order in which removing them keeps the rest most evenly spread.
 
         Of equally crowded tasks, the later one comes first. This costs one sort for each level of the tree."""

@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.pods import planned_pod_revision
+from orchestrator.core.queries.pods import revision_with_all_sidecars
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId
 from orchestrator.core.scheduler.assignment import Assigner
@@ -82,7 +82,7 @@ def step(
             closed = chain(
                 rollback_room.reservations_to_leave_free(revision), move_room.reservations_to_leave_free(tasks)
             )
-            with cache.holding_reservations(closed if needs_room and turn >= len(early) else ()):
+            with cache.claims_reserved_temporarily(closed if needs_room and turn >= len(early) else ()):
                 decided = list(group.place_tasks(tasks))
             if turn < len(early) and successors.held:  # those that wait try again when the other claims have ended
                 decided = [change for change in decided if not isinstance(change, SetTaskStatus)]
@@ -108,7 +108,7 @@ def _group_by_revision(snapshot: Snapshot, waiting: Iterable[Task], faults: Faul
     groups = []
     for tasks in by_pod.values():
         with faults.guard(STEP, kinds.SERVICE, tasks[0].service_id):
-            if (whole := planned_pod_revision(snapshot, tasks[0])) is not None:
+            if (whole := revision_with_all_sidecars(snapshot, tasks[0])) is not None:
                 groups.append((_group_sort_key(snapshot, whole, tasks[0]), whole, tasks))
     return [(whole, tasks) for _, whole, tasks in sorted(groups, key=itemgetter(0))]
 

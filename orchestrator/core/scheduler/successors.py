@@ -36,7 +36,7 @@ class SuccessorReservations:
             with faults.guard(STEP, kinds.SERVICE, revision.service_id):
                 claims |= self._usable_reservations(revision, tasks)
         for task_id, claim in sorted(claims.items(), key=lambda item: claim_sort_key(item[1])):
-            if hold := self.cache.hold_reservation(claim):
+            if hold := self.cache.try_reserve_claim(claim):
                 self.held[task_id] = hold
                 self.cache.touch(claim.task.node_id)  # the next step begins without it
         if not self.held:

@@ -15,7 +15,7 @@ from swarm.specs.syntax import wording
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Alert, AlertWatch, Service
 
-from orchestrator.core.queries.expressions import active_alerts, has_monitoring, promql_scope_of
+from orchestrator.core.queries.expressions import alerts_to_evaluate, has_monitoring, promql_scope_of
 from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.store import Snapshot
@@ -67,7 +67,7 @@ def alerts_that_can_fail_update(snapshot: Snapshot, service: Service) -> list[Re
     return [
         ReleaseCondition(owner, alert)
         for owner in services_in_same_stack(snapshot, service)
-        for alert in active_alerts(snapshot, owner)
+        for alert in alerts_to_evaluate(snapshot, owner)
         if alert.fails_release and promql_scope_of(snapshot, owner) == promql_scope_of(snapshot, service)
     ]
 
@@ -83,7 +83,7 @@ def latest_end_of_alert_watch(service: Service, conditions: list[ReleaseConditio
     return seconds_of(watch.replaced_at) + FIGURES_TIMEOUT + 2 * max(each.duration for each in conditions)
 
 
-def advance_alert_watch(snapshot: Snapshot, service: Service, now: float) -> float | None:
+def start_or_time_out_alert_watch(snapshot: Snapshot, service: Service, now: float) -> float | None:
     """Starts the period in which alerts can fail the update, or ends it if they were not evaluated in time.
 
     Call this when all new tasks run. Changes `service`, which must be a copy. Returns until when to wait for the

@@ -1,4 +1,4 @@
-"""Decides the changes for creating, updating and removing a service. `gate.admit` checks each new spec.
+"""Decides the changes for creating, updating and removing a service. `gate.check_and_plan_service_change` checks each new spec.
 
 A service gets a new revision only if its task spec changes. The new revision causes the replacement of its tasks. All other
 settings, for example replicas, labels and ports, change without a new revision.
@@ -18,12 +18,12 @@ from swarm.v1 import types_pb2
 from orchestrator.core.queries.pods import main_service_of, sidecars_of
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.closed_paths import close_protected_paths
-from orchestrator.core.services.gate import AdmittedChanges, ProposedServiceChange, admit
+from orchestrator.core.services.gate import AdmittedChanges, ProposedServiceChange, check_and_plan_service_change
 from orchestrator.core.services.isolation import save_routes_in_clones
 from orchestrator.core.services.references import with_object_ids
 from orchestrator.core.services.revisions import next_revision
 from orchestrator.core.services.rollbacks import save_routes_in_revision
-from orchestrator.core.services.routes import take_routes_from_stack
+from orchestrator.core.services.routes import remove_routes_from_stack_siblings
 from orchestrator.core.services.secret_variables import check_new_secret_variables
 from orchestrator.core.services.verdicts import last_successful_revision_id, successful_revision_numbers_including
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
@@ -42,15 +42,15 @@ def create_service(
 
     `spec` must be valid. With `take_routes`, the service takes its routes from other services of its stack.
     `in_release` is true if the change is part of the deployment of a stack, which gives some warnings once for all its
-    services. Raises NotFound, and the errors of `gate.admit`."""
+    services. Raises NotFound, and the errors of `gate.check_and_plan_service_change`."""
     stored = with_object_ids(snapshot, spec)
     check_new_secret_variables(snapshot, stored, types_pb2.ServiceSpec())
     service = types_pb2.Service(id=ids(), spec=stored, revision_id=ids(), waiting=bool(stored.depends_on))
     service.keeps_hostnames, service.created_by_level = True, SUPPORTED
     service.slot_data.extend(inherited_directories(snapshot, service))
     revision = types_pb2.ServiceRevision(id=service.revision_id, service_id=service.id, number=1, spec=stored)
-    taken = take_routes_from_stack(snapshot, stored) if take_routes else ()
-    return admit(
+    taken = remove_routes_from_stack_siblings(snapshot, stored) if take_routes else ()
+    return check_and_plan_service_change(
         snapshot, ProposedServiceChange(types_pb2.Service(), service, [Create(revision)], taken, in_release=in_release)
     )
 
@@ -86,7 +86,7 @@ def update_service(
     if not is_rollback:
         check_new_secret_variables(snapshot, stored, service.spec)
     postpone_declarations(stored, service.spec)
-    taken = take_routes_from_stack(snapshot, stored) if take_routes else ()
+    taken = remove_routes_from_stack_siblings(snapshot, stored) if take_routes else ()
     current = snapshot.revisions.get(service.revision_id)
     changed = copy_of(service)
     changed.spec.CopyFrom(stored)
@@ -100,7 +100,9 @@ def update_service(
         if rolled_back and replicas_of(stored) == replicas_of(service.spec):
             # The user requested the spec that runs, so the rollback is no problem any more.
             changed.ClearField("update_status")
-        return admit(snapshot, ProposedServiceChange(service, changed, taken=taken, in_release=in_release))
+        return check_and_plan_service_change(
+            snapshot, ProposedServiceChange(service, changed, taken=taken, in_release=in_release)
+        )
     revision = next_revision(snapshot, service, stored, ids)
     written: Change = Create(revision)
     if (tried := snapshot.revisions.get(service.canary.revision_id)) is not None and tried.spec.task == stored.task:
@@ -114,7 +116,7 @@ def update_service(
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
     remembered = save_routes_in_revision(current, service) if current else []
-    return admit(
+    return check_and_plan_service_change(
         snapshot, ProposedServiceChange(service, changed, [*remembered, written], taken, in_release=in_release)
     )
 
@@ -138,7 +140,8 @@ def _update_role_recorded_by_upgrade(old: types_pb2.Service, new: types_pb2.Serv
 def scale_sidecars(
     snapshot: Snapshot, service: types_pb2.Service, spec: types_pb2.ServiceSpec, update: AdmittedChanges
 ) -> AdmittedChanges:
-    """Extends an update, so that the service's sidecars get the same number of replicas. Raises as `admit` does."""
+    """Extends an update, so that the service's sidecars get the same number of replicas. Raises as
+    `check_and_plan_service_change` does."""
     if spec.mode == service.spec.mode:
         return update
     changes, warnings = list(update.changes), list(update.warnings)
@@ -150,7 +153,9 @@ def scale_sidecars(
     for sidecar in sidecars_of(snapshot, service.id):
         scaled = copy_of(sidecar)
         scaled.spec.mode.CopyFrom(spec.mode)
-        changes += admit(snapshot.with_changes(changes), ProposedServiceChange(sidecar, scaled)).changes
+        changes += check_and_plan_service_change(
+            snapshot.with_changes(changes), ProposedServiceChange(sidecar, scaled)
+        ).changes
     return AdmittedChanges(changes, warnings)
 
 

@@ -69,7 +69,7 @@ def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: 
             )
         holder = snapshot.services.publishing(key)
         if (holder is None or holder.id == service_id) and port.mode != PUBLISH_MODE_HOST:
-            holder = next((each for each in snapshot.services.publishing_on_hosts(key) if each.id != service_id), None)
+            holder = next((each for each in snapshot.services.publishing_host_port(key) if each.id != service_id), None)
         if holder is not None and holder.id != service_id:
             raise AlreadyExists(
                 f'service "{spec.name}": port {key[1]}/{key[0]} is already published by service "{holder.spec.name}"; '

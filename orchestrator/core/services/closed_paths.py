@@ -43,7 +43,7 @@ def describe_closed_paths(snapshot: Snapshot, changes: Iterable[Change]) -> Iter
         yield from newly_closed((each.spec for each in snapshot.services.routed()), specs)
 
 
-def take_over_closed_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
+def drop_closed_routes_replaced_by(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     """Removes the routes with which other services refuse requests to paths that `spec` now serves.
 
     Commit this together with `spec`."""

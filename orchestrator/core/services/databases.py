@@ -67,12 +67,12 @@ def _last_writer_in_slot(
         revision = snapshot.revisions.get(task.revision_id)
         if revision is None or not may_have_changed_data(task):
             continue
-        is_harmless = task.status.has_only_added and not was_task_ready(task, revision.spec)
+        is_harmless = task.status.has_only_added and not was_ready_and_may_have_written(task, revision.spec)
         if is_harmless or (revision.id != service.revision_id and was_outlived_by_older_task(task, slot)):
             continue
         if last is not None and runs_other_version_on_same_data(last.spec, revision.spec):
             break
-        if was_task_ready(task, revision.spec):
+        if was_ready_and_may_have_written(task, revision.spec):
             return revision
         last = last or revision
     return last
@@ -120,12 +120,13 @@ def has_current_revision_been_ready(snapshot: Snapshot, service: types.Service) 
     own = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
     began = seconds_of(service.update_status.started_at)  # a rollback returns to a revision that has old tasks
     return any(
-        was_task_ready(task, service.spec) and (is_live(task) or seconds_of(task.meta.created_at) >= began)
+        was_ready_and_may_have_written(task, service.spec)
+        and (is_live(task) or seconds_of(task.meta.created_at) >= began)
         for task in own
     )
 
 
-def was_task_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
+def was_ready_and_may_have_written(task: types.Task, spec: types.ServiceSpec) -> bool:
     """Whether the task became ready. False if it is known to have left its data unchanged, or if its writes were undone.
 
     A task without checks and ports is reported as running at once. Such a task was ready only if it did not exit within

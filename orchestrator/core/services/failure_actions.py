@@ -14,7 +14,7 @@ from orchestrator.core.services.databases import (
     runs_other_version_on_same_data,
 )
 from orchestrator.core.services.edits import settings_changed_after_first_edit
-from orchestrator.core.services.gate import ProposedServiceChange, admit, check_transaction
+from orchestrator.core.services.gate import ProposedServiceChange, check_and_plan_service_change, check_transaction
 from orchestrator.core.services.rollbacks import spec_after_rollback
 from orchestrator.core.services.undoing import UndoReason, undo_service_change
 from orchestrator.core.services.update_defaults import effective_failure_action
@@ -35,7 +35,7 @@ def apply_failure_action(
         try:
             if not has_old_spec:  # the previous revision belongs to an earlier update
                 raise FailedPrecondition("only ports changed")
-            return _start_rollback(snapshot, service, previous, reason, now, ids=ids)
+            return _with_rollback_started(snapshot, service, previous, reason, now, ids=ids)
         except SwarmError as error:
             reason += f"; not rolled back, because {error}"
             if previous is not None and rollback_endangers_data(snapshot, service, previous.spec):
@@ -64,7 +64,9 @@ def undo_only_first_edit(
     )
     undone = undo_service_change(snapshot, failed, back.spec, why, now, ids=ids, kept=kept, target=target)
     try:
-        changes = admit(snapshot, ProposedServiceChange(failed, *undone, is_rollback=True)).changes
+        changes = check_and_plan_service_change(
+            snapshot, ProposedServiceChange(failed, *undone, is_rollback=True)
+        ).changes
         check_transaction(snapshot, changes, None)
     except SwarmError:
         return []  # they cannot stand alone
@@ -105,7 +107,7 @@ def _insists_on_rollback(snapshot: Snapshot, service: types.Service) -> bool:
     return is_written and role_of(snapshot, service).is_undeclared
 
 
-def _start_rollback(
+def _with_rollback_started(
     snapshot: Snapshot,
     service: types.Service,
     previous: types.ServiceRevision | None,
@@ -132,5 +134,9 @@ def _start_rollback(
     back, _ = undo_service_change(
         snapshot, service, restored, UndoReason(types.UPDATE_CAUSE_FAILURE, reason), now, ids=ids, target=previous
     )
-    check_transaction(snapshot, admit(snapshot, ProposedServiceChange(service, back, is_rollback=True)).changes, None)
+    check_transaction(
+        snapshot,
+        check_and_plan_service_change(snapshot, ProposedServiceChange(service, back, is_rollback=True)).changes,
+        None,
+    )
     return back

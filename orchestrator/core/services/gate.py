@@ -1,7 +1,7 @@
 """The checks that every change of a service must pass: a create, an update, a release, and any rollback.
 
-`admit` checks one service. The caller that commits then calls `check_transaction`, because a transaction may shrink one
-service so that another can grow.
+`check_and_plan_service_change` checks one service. The caller that commits then calls `check_transaction`, because a
+transaction may shrink one service so that another can grow.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -14,9 +14,9 @@ from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.images.trust import check_trust
-from orchestrator.core.queries.replica_volumes import exclusive_volumes
+from orchestrator.core.queries.replica_volumes import volumes_keeping_replicas_apart
 from orchestrator.core.services import checks
-from orchestrator.core.services.closed_paths import take_over_closed_paths
+from orchestrator.core.services.closed_paths import drop_closed_routes_replaced_by
 from orchestrator.core.services.databases import downgrade_warning, rollback_endangers_data
 from orchestrator.core.services.declarations.labels import quorum_label_warnings
 from orchestrator.core.services.declarations.quorums import check_quorum_has_no_failover, missing_health_check_warnings
@@ -24,7 +24,11 @@ from orchestrator.core.services.declarations.singletons import check_singleton_h
 from orchestrator.core.services.downtime import downtime_warnings
 from orchestrator.core.services.guard_warnings import route_guard_warnings
 from orchestrator.core.services.inherited_files import old_image_files_warnings
-from orchestrator.core.services.isolation import check_clone_isolation, save_routes_in_clones, take_domains_from_clones
+from orchestrator.core.services.isolation import (
+    check_clone_isolation,
+    remove_domains_from_clones,
+    save_routes_in_clones,
+)
 from orchestrator.core.services.placement_warnings import unmet_constraint_warnings
 from orchestrator.core.services.quotas import check_quotas
 from orchestrator.core.services.routes import check_routes
@@ -38,7 +42,7 @@ from orchestrator.core.services.upgrades import missing_volume_snapshot_warnings
 from orchestrator.core.services.virtual_ips import check_virtual_ips
 from orchestrator.core.store import Change, Create, Snapshot, Update, merge_changes
 from orchestrator.core.teams.admission import check_changes
-from orchestrator.core.volumes.mount_changes import check_declared_options
+from orchestrator.core.volumes.mount_changes import check_mount_options_match_volume
 from orchestrator.core.volumes.single_writers import (
     check_no_second_writer,
     check_volumes_not_taken_over,
@@ -57,7 +61,7 @@ class AdmittedChanges(NamedTuple):
 
 @dataclass(frozen=True)
 class ProposedServiceChange:
-    """A change of one service, for `admit` to check.
+    """A change of one service, for `check_and_plan_service_change` to check.
 
     `old` is empty for a new service. The spec of `new` names its objects by id."""
 
@@ -81,21 +85,23 @@ _CHECKS: Sequence[Callable[[Snapshot, ProposedServiceChange], None]] = (
     lambda snapshot, it: check_no_second_writer(snapshot, it.new.spec),
     lambda snapshot, it: check_singleton_has_no_canary(it.new),
     lambda snapshot, it: check_volumes_not_taken_over(snapshot, it.old, it.new.spec) if it.is_rollback else None,
-    lambda snapshot, it: None if it.is_rollback else check_declared_options(snapshot, it.new.spec, it.old.spec),
+    lambda snapshot, it: (
+        None if it.is_rollback else check_mount_options_match_volume(snapshot, it.new.spec, it.old.spec)
+    ),
     lambda snapshot, it: check_virtual_ips(snapshot, it.new.spec),
     lambda snapshot, it: checks.check_dependencies(snapshot, it.new.spec, known=it.old.spec),
 )
 
 
-def admit(snapshot: Snapshot, proposal: ProposedServiceChange) -> AdmittedChanges:
+def check_and_plan_service_change(snapshot: Snapshot, proposal: ProposedServiceChange) -> AdmittedChanges:
     """Runs all checks on a change of one service, and returns what to store and what to warn of.
 
     Raises the error of the first check that refuses the change."""
     old, new = proposal.old, proposal.new
-    if yielded := take_domains_from_clones(snapshot, new.spec):
+    if yielded := remove_domains_from_clones(snapshot, new.spec):
         snapshot = snapshot.with_changes(yielded)
     checked = snapshot.with_changes(proposal.taken) if proposal.taken else snapshot
-    reopened = take_over_closed_paths(checked, new.spec)
+    reopened = drop_closed_routes_replaced_by(checked, new.spec)
     for check in _CHECKS:
         check(checked, proposal)
     changes = [*merge_changes([*proposal.taken, *reopened]), *proposal.revisions]
@@ -157,7 +163,7 @@ def _warnings_for_change(
 
 def _database_scale_up_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
     grows = bool(old.id) and most_replicas(new.spec) > most_replicas(old.spec)
-    if grows and (names := exclusive_volumes(snapshot, new)) and quorum_of(new.spec) is None:
+    if grows and (names := volumes_keeping_replicas_apart(snapshot, new)) and quorum_of(new.spec) is None:
         yield (
             f'service "{new.spec.name}" is a database, so each new replica gets an empty volume {names[0]} on another node, '
             "without the data of the others"

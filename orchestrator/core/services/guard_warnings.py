@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import Cluster, Service, ServiceRevision, ServiceSpec
 from orchestrator.core.allocator.networks import DEFAULT_POOLS
 from orchestrator.core.queries.clone_guards import spec_with_effective_routes
 from orchestrator.core.queries.clones import find_owning_clone
-from orchestrator.core.queries.routes import closed_login_message
+from orchestrator.core.queries.routes import login_without_console_message
 from orchestrator.core.queries.task_networks import networks_of
 from orchestrator.core.store import Create, Snapshot, Update
 from orchestrator.core.store.tables import node_name
@@ -40,7 +40,7 @@ def route_guard_warnings(snapshot: Snapshot, before: Service, after: Service, *,
     known = set(_guard_bypass_warnings(snapshot, old))
     return [
         *(
-            _kept_guard_warnings(snapshot, after)
+            _warnings_for_guards_kept_by_rollback(snapshot, after)
             if rollback
             else _lost_guard_warnings(snapshot, old, _spec_with_effective_routes(snapshot, before, after))
         ),
@@ -51,7 +51,7 @@ def route_guard_warnings(snapshot: Snapshot, before: Service, after: Service, *,
 
 def login_without_console_warnings(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Iterator[str]:
     for spec in specs:
-        if problem := closed_login_message(snapshot, spec):
+        if problem := login_without_console_message(snapshot, spec):
             yield f'service "{spec.name}" {problem}; `{ENABLE}` turns it on'
 
 
@@ -92,7 +92,7 @@ def _lost_guard_warnings(snapshot: Snapshot, before: ServiceSpec, after: Service
         yield f"{some_of(names, MAX_NAMED)} {'is' if len(names) == 1 else 'are'} no longer guarded by {option}"
 
 
-def _kept_guard_warnings(snapshot: Snapshot, service: Service) -> Iterator[str]:
+def _warnings_for_guards_kept_by_rollback(snapshot: Snapshot, service: Service) -> Iterator[str]:
     revision = snapshot.revisions.get(service.revision_id) or ServiceRevision()
     earlier = {prefix_of(route): route for route in revision.spec.routes}
     if names := [

@@ -19,7 +19,7 @@ from orchestrator.stacks.isolation import Confinement, leaves_node
 _CHECKED: Collection[Kind[Any]] = (kinds.SERVICE, kinds.NETWORK, kinds.VOLUME, kinds.SECRET, kinds.CONFIG)
 
 
-def take_domains_from_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
+def remove_domains_from_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     """Removes the domains of `spec` from the stacks that were cloned from its stack. Commit this together with `spec`."""
     domains, changes = {route.domain for route in spec.routes}, list[Change]()
     clones = (each for each in snapshot.table(kinds.STACK) if each.HasField("copy"))

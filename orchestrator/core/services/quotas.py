@@ -73,13 +73,14 @@ def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
             total.update(growth)
             found = (
                 *_obstacles_for_missing_resource_limits(team.spec, new, growth),
-                *_exceeded_pids_and_log_limits(after, team.spec, old or Service(), new),
+                *_obstacles_for_pids_and_log_limits(after, team.spec, old or Service(), new),
             )
             problems += (describe_with_advice(team.spec, each) for each in found)
     for (team_id, use), growth in growths.items():
         spec = before.teams[team_id].spec
         problems += (
-            describe_with_advice(spec, each) for each in _exceeded_quotas(after, spec, use, growth, unstored=Counter())
+            describe_with_advice(spec, each)
+            for each in _obstacles_for_exceeded_quotas(after, spec, use, growth, unstored=Counter())
         )
     if problems:
         raise FailedPrecondition("\n".join(problems))
@@ -113,8 +114,8 @@ def predict_quota_obstacles(
         growth.subtract(_usage_of_service(snapshot, old) if old else ())
         total.update(growth)
         yield from _obstacles_for_missing_resource_limits(team, new, growth)
-        yield from _exceeded_pids_and_log_limits(snapshot, team, old or Service(), new)
-    yield from _exceeded_quotas(snapshot, team, use, total, unstored=total)
+        yield from _obstacles_for_pids_and_log_limits(snapshot, team, old or Service(), new)
+    yield from _obstacles_for_exceeded_quotas(snapshot, team, use, total, unstored=total)
 
 
 def team_usage(snapshot: Snapshot, team: TeamSpec) -> TeamUsage:
@@ -166,7 +167,9 @@ def _obstacles_for_missing_resource_limits(
             )
 
 
-def _exceeded_pids_and_log_limits(snapshot: Snapshot, team: TeamSpec, old: Service, new: Service) -> Iterator[Obstacle]:
+def _obstacles_for_pids_and_log_limits(
+    snapshot: Snapshot, team: TeamSpec, old: Service, new: Service
+) -> Iterator[Obstacle]:
     limits, had = limits_of(snapshot.cluster, team), _requested_pids_and_log_limits(old.spec)
     for spec in snapshot.specs_of(new):
         for field, asked in _requested_pids_and_log_limits(spec).items():
@@ -186,7 +189,7 @@ def _requested_pids_and_log_limits(spec: ServiceSpec) -> dict[str, int]:
     return {"pids": spec.task.limits.pids, "log_bytes": file_limit(spec.task.log)}
 
 
-def _exceeded_quotas(
+def _obstacles_for_exceeded_quotas(
     snapshot: Snapshot, team: TeamSpec, use: _QuotaCategory, growth: Counter[str], unstored: Counter[str]
 ) -> Iterator[Obstacle]:
     """Yields an obstacle for each quota that `growth` would exceed.

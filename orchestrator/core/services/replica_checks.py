@@ -1,8 +1,9 @@
 """Refuses several replicas with one local volume until the user says whether they share the files. Pure.
 
-The user says so with the label `swarm.database`. This is not among the checks of every change (`gate.admit`), because only
-a user can add that label. Rollbacks, cloned stacks and Docker's clients skip it. The check also needs the whole deployment,
-and the ports of its images. A service that already runs this way may stay as it is, but it may not get more replicas.
+The user says so with the label `swarm.database`. This is not among the checks of every change
+(`gate.check_and_plan_service_change`), because only a user can add that label. Rollbacks, cloned stacks and Docker's
+clients skip it. The check also needs the whole deployment, and the ports of its images. A service that already runs this
+way may stay as it is, but it may not get more replicas.
 """
 
 from collections.abc import Iterable, Iterator
@@ -17,7 +18,7 @@ from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Service, ServiceSpec
 
 from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.queries.replica_volumes import VolumeSharing, volume_sharing_of, volumes_written_by_all_replicas
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 
 
@@ -97,5 +98,5 @@ def _volumes_needing_sharing_decision(snapshot: Snapshot, service: Service) -> l
         case VolumeSharing.UNDECLARED:
             return names
         case VolumeSharing.EXCLUSIVE:  # all tasks go to the primary node, so only one could ever run
-            return [name for name in names if has_primary(volume_named(snapshot, name))]
+            return [name for name in names if has_primary(stored_volume_or_placeholder(snapshot, name))]
     return []

@@ -24,7 +24,7 @@ from orchestrator.core.services.edits import (
     settings_changed_by,
     settings_last_changed_by_others,
 )
-from orchestrator.core.services.gate import AdmittedChanges, ProposedServiceChange, admit
+from orchestrator.core.services.gate import AdmittedChanges, ProposedServiceChange, check_and_plan_service_change
 from orchestrator.core.services.rollbacks import spec_after_full_rollback, spec_after_rollback
 from orchestrator.core.services.routes import resolve_route_secrets
 from orchestrator.core.services.undoing import UndoReason, default_rollback_revision, undo_service_change
@@ -209,7 +209,9 @@ def _roll_back_to_revision(
 def _admit_rollback(
     snapshot: Snapshot, service: types_pb2.Service, changed: types_pb2.Service, revisions: Sequence[Change]
 ) -> AdmittedChanges:
-    admitted = admit(snapshot, ProposedServiceChange(service, changed, revisions, is_rollback=True))
+    admitted = check_and_plan_service_change(
+        snapshot, ProposedServiceChange(service, changed, revisions, is_rollback=True)
+    )
     return AdmittedChanges(
         admitted.changes, [*admitted.warnings, *_undone_rotation_warnings(snapshot, service.spec, changed.spec)]
     )

@@ -47,7 +47,8 @@ def spec_after_rollback(
     """Returns the spec after a rollback to `target`, and the reason if its routes cannot be restored.
 
     In that case the routes stay as they are. With `takes_closed`, routes with which other services only refuse requests
-    are no conflict. The caller must then commit the changes of `gate.admit`, which remove those routes."""
+    are no conflict. The caller must then commit the changes of `gate.check_and_plan_service_change`, which remove those
+    routes."""
     kept = deepcopy(service.spec)
     kept.task.CopyFrom(target.spec.task)
     keep_quorum(kept, service.spec)
@@ -65,7 +66,7 @@ def spec_after_full_rollback(snapshot: Snapshot, service: Service, before: Servi
     """Returns the spec after a rollback of all settings to `before`, and the reason if its routes cannot be restored.
 
     The result may take paths for which other services only refuse requests. The caller must commit the changes of
-    `gate.admit`, which remove those routes."""
+    `gate.check_and_plan_service_change`, which remove those routes."""
     restored = deepcopy(before)
     keep_quorum(restored, service.spec)
     routes = list(_restored_routes(snapshot, service, before, service.spec))

@@ -49,7 +49,7 @@ def check_route_secrets(
             check_contents(users, {secret.spec.name: secret.spec})
 
 
-def take_routes_from_stack(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
+def remove_routes_from_stack_siblings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
     """Removes the routes of `spec` from the other services of its stack. Commit this together with `spec`."""
     stack, wanted = spec.labels.get(STACK_LABEL), set(map(prefix_of, spec.routes))
     changes: list[Change] = []

@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, NODE_ROLE_WORKER, Service
 
 from orchestrator.core.queries.pods import pod_of
 from orchestrator.core.queries.roles import always_stops_first, is_database, role_of
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.volumes.directories import directories_pinning_task
@@ -68,7 +68,7 @@ def needs_lease(snapshot: Snapshot, service: Service) -> bool:
     may_fail_over = (
         managers >= MIN_MANAGERS and is_sole_writer(snapshot, service) and _has_several_allowed_nodes(snapshot, service)
     )
-    return may_fail_over and not _is_pinned_by_host_directory(snapshot, service)
+    return may_fail_over and not _is_single_replica_pinned_by_directory(snapshot, service)
 
 
 def ignored_start_first_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
@@ -134,7 +134,9 @@ def _may_run_on_excluded_node(snapshot: Snapshot, service: Service) -> bool:
 
 def _must_be_only_writer(snapshot: Snapshot, service: Service, replicas: int) -> bool:
     volumes = list(mounts_of_shared_storage(snapshot, service.spec.task))
-    if any(is_single_writer(each.volume.spec, volume_named(snapshot, each.source).spec) for each in volumes):
+    if any(
+        is_single_writer(each.volume.spec, stored_volume_or_placeholder(snapshot, each.source).spec) for each in volumes
+    ):
         return True
     return (
         replicas <= 1
@@ -153,7 +155,7 @@ def _may_write_to_file_server(snapshot: Snapshot, service: Service) -> bool:
     return _has_network_directory(snapshot, service) or not any(map(has_run, snapshot.tasks.of_service(service.id)))
 
 
-def _is_pinned_by_host_directory(snapshot: Snapshot, service: Service) -> bool:
+def _is_single_replica_pinned_by_directory(snapshot: Snapshot, service: Service) -> bool:
     main = _main_service_and_sidecars(snapshot, service)[0]
     return most_replicas(main.spec) <= 1 and any(
         each.data.node_id for each in directories_pinning_task(snapshot, placeholder_task(main, 1))

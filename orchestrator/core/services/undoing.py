@@ -2,7 +2,7 @@
 
 A change has a spec before and a spec after. To undo it, the service gets the spec from before, except for the settings
 that other commands have changed (`edits` says which). The callers choose the change, check that undoing it is safe, and
-pass the result to `gate.admit` like any other change.
+pass the result to `gate.check_and_plan_service_change` like any other change.
 
 A rollback is checked less than an update, because it returns to a spec that has already run successfully. So if a
 setting that stays has never run successfully, the result is an update instead. If that update fails, the service goes

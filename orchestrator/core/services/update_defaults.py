@@ -197,13 +197,13 @@ def clients_of(snapshot: Snapshot, service: types.Service) -> Iterator[types.Ser
     return clients_using_ports(snapshot, service, client_ports_of_service(snapshot, service))
 
 
-def follows_rollback_settings(service: Service) -> bool:
+def is_rollback_running_or_paused(service: Service) -> bool:
     return service.update_status.state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_PAUSED)
 
 
 def active_update_config(service: Service) -> UpdateConfig:
     """The service's rollback settings during a rollback, and otherwise its update settings."""
-    return service.spec.rollback if follows_rollback_settings(service) else service.spec.update
+    return service.spec.rollback if is_rollback_running_or_paused(service) else service.spec.update
 
 
 def advice_to_set_parallelism(snapshot: Snapshot, service: Service, count: int) -> str:
@@ -212,7 +212,7 @@ def advice_to_set_parallelism(snapshot: Snapshot, service: Service, count: int) 
     The command has `--detach`, because this advice is given while replicas are missing, and the command would wait for them."""
     spec = service.spec
     is_unpinned = not spec.task.container.image_digest  # a digest would begin another update
-    if follows_rollback_settings(service):
+    if is_rollback_running_or_paused(service):
         command = swarmctl(
             "service update --detach --no-resolve-image? --rollback-parallelism {} {}", is_unpinned, count, spec.name
         )

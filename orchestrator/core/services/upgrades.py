@@ -50,7 +50,12 @@ class DataSettings:
             new.hostname = f"{re.sub('[^a-z0-9]', '-', key.lower())[:40]}-slot{new.slot or new.node_id[:8]}"
         slot = _tasks_that_determine_data_version(service, new, snapshot.tasks.in_slot(service.id, slot_key(new)))
         ready = next(
-            (task for task in reversed(slot) if databases.was_task_ready(task, _spec_of(snapshot, task))), None
+            (
+                task
+                for task in reversed(slot)
+                if databases.was_ready_and_may_have_written(task, _spec_of(snapshot, task))
+            ),
+            None,
         )
         if self._has_data and role.is_database and not role.is_recorded:
             new.expected.has_no_timeout = True

@@ -231,7 +231,7 @@ def success_by_revision(snapshot: Snapshot, service: types.Service) -> dict[str,
     }
 
 
-def crashing_release(snapshot: Snapshot, service: types.Service) -> Release | None:
+def release_marked_as_crashing(snapshot: Snapshot, service: types.Service) -> Release | None:
     """The release that is no longer marked as successful, because the service's current revision crashes. Or None."""
     for release in reversed(snapshot.releases.of_stack(service.spec.labels.get(STACK_LABEL, ""))):
         is_cause = release.is_crashing and release.failed_service == service.spec.name
@@ -247,13 +247,13 @@ def _should_rollback_return_to_current_revision(snapshot: Snapshot, service: typ
     if (
         may_convert_data(snapshot, service)
         and may_current_revision_have_written(snapshot, service)
-        and not _has_only_added_files(snapshot, service)
+        and not _have_current_tasks_only_added_files(snapshot, service)
     ):
         return True  # so that no earlier version gets its data by accident
-    return crashing_release(snapshot, service) is None and _has_current_revision_succeeded(snapshot, service)
+    return release_marked_as_crashing(snapshot, service) is None and _has_current_revision_succeeded(snapshot, service)
 
 
-def _has_only_added_files(snapshot: Snapshot, service: types.Service) -> bool:
+def _have_current_tasks_only_added_files(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the tasks of the current revision have only added files."""
     own = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
     return all(task.status.has_only_added for task in own if may_have_changed_data(task))

@@ -119,13 +119,13 @@ def _describe_change(change: ObjectChange, level: int) -> tuple[str, str, str] |
     old: Any = change.old
     new: Any = change.new
     if kind is kinds.RELEASE:
-        return _describe_release(new) if old is None else None
+        return _describe_new_release(new) if old is None else None
     noun = "swarm" if kind is kinds.CLUSTER else kind.name.replace("_", "-")
     name = _target_name(kind, old, new)
     if new is None or getattr(new, "removing", False):
         return f"{noun} remove", name, ""
     if kind is kinds.STACK:
-        return _describe_stack(old or stacks.Stack(), new) if level >= STACK_SETTINGS else None
+        return _describe_stack_change(old or stacks.Stack(), new) if level >= STACK_SETTINGS else None
     if old is None:
         is_version = kind.versioned and new.number > 1
         return (f"{noun} update", name, f"version {new.number}") if is_version else (f"{noun} create", name, "")
@@ -150,14 +150,14 @@ def _service_verb_and_fields(old: Service, new: Service, fields: list[str]) -> t
     return "rollback" if new.update_status.state == UPDATE_STATE_ROLLBACK_STARTED else "update", fields
 
 
-def _describe_stack(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:
+def _describe_stack_change(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:
     """The action, target and detail for a changed stack, or None. It covers the release policy and scheduled rehearsals."""
     settings = {"x-release": old.policy != new.policy, "scheduled rehearsal": old.scheduled != new.scheduled}
     changed = [name for name, differs in settings.items() if differs]
     return ("stack update", new.spec.name, ", ".join(changed)) if changed else None
 
 
-def _describe_release(release: stacks.Release) -> tuple[str, str, str] | None:
+def _describe_new_release(release: stacks.Release) -> tuple[str, str, str] | None:
     """The action, target and detail for a new release. None if it only records a state that other commands made."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return None

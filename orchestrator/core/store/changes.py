@@ -121,11 +121,11 @@ def merge_changes(changes: Iterable[Change]) -> list[Change]:
     merged: dict[Key, list[Change]] = {}
     for change in changes:
         key = key_of_change(change)
-        merged[key] = _merge_one(merged[key], change) if key in merged else [change]
+        merged[key] = _merge_with_earlier_changes(merged[key], change) if key in merged else [change]
     return [change for group in merged.values() for change in group]
 
 
-def _merge_one(earlier: list[Change], change: Change) -> list[Change]:
+def _merge_with_earlier_changes(earlier: list[Change], change: Change) -> list[Change]:
     """The changes that have the same effect as the `earlier` changes of an object followed by `change`."""
     first = earlier[0] if earlier else None  # None if the object was created and removed again
     if isinstance(change, Update):  # it was read from the provisional snapshot, so it includes all earlier changes

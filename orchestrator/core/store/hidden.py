@@ -21,7 +21,7 @@ def without_hidden_fields(obj: Any, *, listed: bool = False) -> Any:
     return bare
 
 
-def keep_hidden_fields(new: Any, old: Any) -> None:
+def copy_missing_hidden_fields(new: Any, old: Any) -> None:
     """Copies missing hidden fields from `old` to `new`. Clients cannot send them back, because they never see them."""
     for path in kind_of(new).hidden:
         parent, name = _parent_and_field_name(new, path)

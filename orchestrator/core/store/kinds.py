@@ -44,7 +44,7 @@ class Kind[ObjectT: StoreObject]:
     name: str  # used in messages and requests
     message: type[ObjectT]
     table: Callable[[], Table[ObjectT]] = Table  # defines the indexes
-    check: Callable[[Any, Any, Any], None] = rules.check_name  # see `orchestrator/core/store/rules.py`
+    check: Callable[[Any, Any, Any], None] = rules.check_name_is_unique  # see `orchestrator/core/store/rules.py`
     hidden: tuple[str, ...] = ()  # paths of fields that the API never returns, for example "spec.data"
     unlisted: tuple[str, ...] = ()  # further fields that lists leave out because they are large
     # Fields that never change. An update of one of them creates a new object (`tables.VersionTable`).
@@ -78,7 +78,7 @@ CLUSTER = declare(
         "cluster",
         types.Cluster,
         tables.ClusterTable,
-        rules.check_cluster,
+        rules.check_no_second_cluster,
         hidden=(
             "ca.private_key_pem",
             "join_secrets",

@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import TASK_STATE_ORPHANED, Cluster, Network, Node, Serv
 
 from orchestrator.core.store.service_table import ServiceTable
 from orchestrator.core.store.states import is_confirmed_stopped, is_final
-from orchestrator.core.store.tables import Editor, bare_address, overlap_keys, subnet_of
+from orchestrator.core.store.tables import Editor, bare_address, overlapping_subnet_index_keys, subnet_of
 from orchestrator.core.store.task_table import TaskEditor
 
 
@@ -24,7 +24,7 @@ def allow_all(editor: Editor[Any], old: object, new: object) -> None:
     """Accepts every change. This is the rule for kinds that only the managers write."""
 
 
-def check_name(editor: Editor[Any], old: object, new: Any) -> None:
+def check_name_is_unique(editor: Editor[Any], old: object, new: Any) -> None:
     """Raises AlreadyExists if another object of the same kind has this name."""
     if _first_other_id(editor.find("name", new.spec.name), new.id):
         raise AlreadyExists(f'{type(new).__name__.lower()} "{new.spec.name}" exists already; choose another name')
@@ -40,14 +40,14 @@ def check_version_number(editor: Editor[Any], old: object, new: Any) -> None:
     versions = map(editor.get, editor.find("name", new.spec.name))
     newest = max((version.number for version in versions if version is not None), default=0)
     if new.number == 1:
-        check_name(editor, old, new)
+        check_name_is_unique(editor, old, new)
     elif new.number != newest + 1:
         raise Conflict(
             f'{type(new).__name__.lower()} "{new.spec.name}" changed in the meantime; read it again and repeat'
         )
 
 
-def check_cluster(clusters: Editor[Cluster], old: Cluster | None, new: Cluster) -> None:
+def check_no_second_cluster(clusters: Editor[Cluster], old: Cluster | None, new: Cluster) -> None:
     """Raises AlreadyExists if the store has another cluster object."""
     if _first_other_id(clusters.find("all", True), new.id):
         raise AlreadyExists("this swarm is already initialized")
@@ -81,7 +81,7 @@ def check_service(services: Editor[Service], old: Service | None, new: Service) 
 def check_volume(volumes: Editor[Volume], old: Volume | None, new: Volume) -> None:
     """Raises AlreadyExists if another volume has this name, unless `new` only exists while a volume moves (`namesake`)."""
     if not new.HasField("namesake"):
-        check_name(volumes, old, new)
+        check_name_is_unique(volumes, old, new)
 
 
 def check_node(nodes: Editor[Node], old: Node | None, new: Node) -> None:
@@ -98,7 +98,7 @@ def check_node(nodes: Editor[Node], old: Node | None, new: Node) -> None:
 
 def check_network(networks: Editor[Network], old: Network | None, new: Network) -> None:
     """Raises AlreadyExists for a taken name or a second ingress network, and Conflict for a taken VNI or subnet."""
-    check_name(networks, old, new)
+    check_name_is_unique(networks, old, new)
     if new.vni and _first_other_id(networks.find("vni", new.vni), new.id):
         raise Conflict(f"VNI {new.vni} was given to another network in the meantime; try again")
     if new.spec.ingress and _first_other_id(networks.find("ingress", True), new.id):
@@ -106,7 +106,7 @@ def check_network(networks: Editor[Network], old: Network | None, new: Network) 
     subnet = subnet_of(new)
     if subnet is None or (old is not None and subnet_of(old) == subnet):
         return
-    for id_ in (id_ for key in overlap_keys(subnet) for id_ in networks.find(*key)):
+    for id_ in (id_ for key in overlapping_subnet_index_keys(subnet) for id_ in networks.find(*key)):
         if id_ != new.id and (other := networks.get(id_)) is not None:
             taken = f'{subnet_of(other)} of network "{other.spec.name}"'
             raise Conflict(f"subnet {subnet} overlaps with {taken}, which was created in the meantime; try again")

@@ -46,7 +46,7 @@ class ServiceTable(Table[Service]):
         """The service that publishes this ingress port."""
         return next(iter(self._find("port", key)), None)
 
-    def publishing_on_hosts(self, key: PortKey) -> tuple[Service, ...]:
+    def publishing_host_port(self, key: PortKey) -> tuple[Service, ...]:
         """The services that publish this port in host mode."""
         return self._find("host port", key)
 

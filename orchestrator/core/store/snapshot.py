@@ -95,7 +95,7 @@ class Snapshot:
         """The tasks of a service, except those on nodes that are down because their heartbeats stopped.
 
         Tasks on those nodes may not be marked for shutdown yet, but their status may be long outdated."""
-        silent = {id_ for id_ in self.nodes.ids_in(NODE_STATE_DOWN) if is_silent(self.nodes[id_])}
+        silent = {id_ for id_ in self.nodes.ids_in_state(NODE_STATE_DOWN) if is_silent(self.nodes[id_])}
         return [task for task in self.tasks.of_service(service_id) if task.node_id not in silent]
 
     def describe_missing_object(self, task: TaskSpec) -> str:

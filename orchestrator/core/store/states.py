@@ -99,7 +99,11 @@ def is_unplaceable(task: Task) -> bool:
     """Whether the task waits for an address or a node, and its status says why.
 
     False if the task only waits for the address of its predecessor in the slot."""
-    return task.status.state <= TASK_STATE_PENDING and bool(task.status.message) and not needs_old_address(task)
+    return (
+        task.status.state <= TASK_STATE_PENDING
+        and bool(task.status.message)
+        and not waits_for_predecessors_address(task)
+    )
 
 
 def is_stuck(task: Task) -> bool:
@@ -110,6 +114,6 @@ def is_stuck(task: Task) -> bool:
     return is_unplaceable(task) or is_unready(task) or is_ended(task) or task.consecutive_failures > 0
 
 
-def needs_old_address(task: Task) -> bool:
+def waits_for_predecessors_address(task: Task) -> bool:
     """Whether a new task waits for the address of the previous task in its slot, because the network has no other free one."""
     return task.status.state == TASK_STATE_NEW and cause_of(task.status) == TASK_CAUSE_TAKES_OLD_ADDRESS

@@ -168,7 +168,7 @@ class NodeTable(Table[Node]):
 
     __slots__ = ("__weakref__",)
 
-    def ids_in(self, state: NodeState.ValueType) -> tuple[str, ...]:
+    def ids_in_state(self, state: NodeState.ValueType) -> tuple[str, ...]:
         """The ids of the nodes in this state, for example DOWN."""
         return self._index.get(("state", state), ())
 
@@ -301,7 +301,7 @@ class VolumeTable(Table[Volume]):
         """The temporary volume objects that exist while one of several unrelated volumes with this name moves."""
         return self._find("namesake", name)
 
-    def namesakes_of(self, service: str) -> tuple[Volume, ...]:
+    def namesakes_used_by_service(self, service: str) -> tuple[Volume, ...]:
         """The temporary objects of moving volumes (`Volume.namesake`) that the service with this name uses."""
         return self._find("namesake of", service)
 
@@ -311,7 +311,11 @@ class VolumeTable(Table[Volume]):
 
     def in_slot(self, name: str, service: str, slot: int) -> Volume | None:
         """The object of the slot's volume with this name: its temporary one during a move, or else the regular one."""
-        own = (each for each in self.namesakes_of(service) if (each.spec.name, each.namesake.slot) == (name, slot))
+        own = (
+            each
+            for each in self.namesakes_used_by_service(service)
+            if (each.spec.name, each.namesake.slot) == (name, slot)
+        )
         return next(own, None) or self.by_name(name)
 
     @staticmethod
@@ -356,7 +360,7 @@ class ImageTable(Table[Image]):
 
     __slots__ = ()
 
-    def with_variant(self, image_id: str) -> tuple[Image, ...]:
+    def with_platform_image_id(self, image_id: str) -> tuple[Image, ...]:
         """The images that have this image id on one of their platforms."""
         return self._find("variant", image_id)
 
@@ -364,7 +368,7 @@ class ImageTable(Table[Image]):
         """The images whose build used this image as a base."""
         return self._find("base", digest)
 
-    def held_by(self, node_id: str) -> tuple[Image, ...]:
+    def stored_on_node(self, node_id: str) -> tuple[Image, ...]:
         """The images that this node stores for the swarm, in place of a registry."""
         return self._find("holder", node_id)
 
@@ -372,7 +376,7 @@ class ImageTable(Table[Image]):
         """The unused images that only a deployment has tagged, never a user. A node with a full disk may remove them."""
         return self._find("expendable", True)
 
-    def count_held_by(self, node_id: str) -> int:
+    def count_stored_on_node(self, node_id: str) -> int:
         return len(self._index.get(("holder", node_id), ()))
 
     @staticmethod
@@ -413,7 +417,7 @@ class NetworkTable(Table[Network]):
         if obj.spec.ingress:
             keys.append(("ingress", True))
         if subnet := subnet_of(obj):
-            keys += [("subnet", _prefix_bits(subnet)), *(("within", each) for each in _supernets(subnet))]
+            keys += [("subnet", _prefix_bits(subnet)), *(("within", each) for each in _supernet_prefix_bits(subnet))]
         return keys
 
 
@@ -423,12 +427,12 @@ def subnet_of(network: Network) -> IPv4Network | None:
     return IPv4Network(text) if text else None
 
 
-def overlap_keys(subnet: IPv4Network) -> list[IndexKey]:
+def overlapping_subnet_index_keys(subnet: IPv4Network) -> list[IndexKey]:
     """The index keys that list the networks whose subnets equal this one, lie within it, or contain it."""
     return [
         ("subnet", _prefix_bits(subnet)),
         ("within", _prefix_bits(subnet)),
-        *(("subnet", each) for each in _supernets(subnet)),
+        *(("subnet", each) for each in _supernet_prefix_bits(subnet)),
     ]
 
 
@@ -437,7 +441,7 @@ def _prefix_bits(subnet: IPv4Network) -> str:
     return f"{int(subnet.network_address):032b}"[: subnet.prefixlen]
 
 
-def _supernets(subnet: IPv4Network) -> list[str]:
+def _supernet_prefix_bits(subnet: IPv4Network) -> list[str]:
     """The prefix, as binary digits, of each larger subnet that contains this one."""
     bits = _prefix_bits(subnet)
     return [bits[:length] for length in range(len(bits))]

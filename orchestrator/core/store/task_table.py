@@ -171,7 +171,7 @@ class TaskTable(Table[Task]):
         """The tasks that hold host ports or generic resources of the node."""
         return self._with_ids(self._tally("claims", node_id))
 
-    def exited_groups(self, node_id: str) -> Iterable[tuple[str, bool]]:
+    def groups_of_exited_tasks(self, node_id: str) -> Iterable[tuple[str, bool]]:
         """The groups of the node's tasks that have exited and are not marked for shutdown.
 
         Completed tasks of jobs are left out. A group is a revision id and a flag. The flag is True if the tasks need
@@ -179,7 +179,7 @@ class TaskTable(Table[Task]):
         return self._tally("exited groups", node_id)
 
     def in_exited_group(self, node_id: str, revision_id: str, needs_more: bool) -> Iterator[Task]:
-        """The node's exited tasks in one of the groups that `exited_groups` returns."""
+        """The node's exited tasks in one of the groups that `groups_of_exited_tasks` returns."""
         return self._with_ids(self._tally("exited", f"{node_id}/{revision_id}/{needs_more}"))
 
     def node_ids_with_exited_tasks(self, service_id: str) -> Iterable[str]:
@@ -312,7 +312,7 @@ class TaskEditor(Editor[Task]):
 
     def _reindex(self, old: Task | None, new: Task | None, id_: str) -> None:
         if old is None or new is None or (old.service_id, slot_key(old)) != (new.service_id, slot_key(new)):
-            self._move_slot(old, new, id_)
+            self._update_slot_index(old, new, id_)
         steps = self._steps
         for task, step in ((old, -1), (new, 1)):
             if task is not None:
@@ -326,7 +326,7 @@ class TaskEditor(Editor[Task]):
             for network_id, address in holds - held:
                 self._by_network[network_id][address] = id_
 
-    def _move_slot(self, old: Task | None, new: Task | None, id_: str) -> None:
+    def _update_slot_index(self, old: Task | None, new: Task | None, id_: str) -> None:
         if old is not None:
             slots, key = self._by_service[old.service_id], slot_key(old)
             if remaining := tuple(other for other in slots.get(key) or () if other != id_):

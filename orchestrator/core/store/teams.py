@@ -6,7 +6,7 @@ from swarm.basics.errors import AlreadyExists
 from swarm.specs.teams.ownership import SEPARATORS, owns_domain, owns_name, owns_port, owns_repository, prefixes_of
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
-from orchestrator.core.store.rules import check_name
+from orchestrator.core.store.rules import check_name_is_unique
 from orchestrator.core.store.tables import Editor, IndexKey, Table
 
 
@@ -30,7 +30,7 @@ class TeamTable(Table[Team]):
 
 def check_team(teams: Editor[Team], old: Team | None, new: Team) -> None:
     """Raises AlreadyExists if another team has this name, or owns one of its prefixes, domains, ports or repositories."""
-    check_name(teams, old, new)
+    check_name_is_unique(teams, old, new)
     for other in filter(None, map(teams.get, sorted(set(teams.find("all", True)) - {new.id}))):
         if shared := (
             *_describe_shared_resources(new.spec, other.spec),

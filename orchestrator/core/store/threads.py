@@ -16,19 +16,25 @@ LARGE_SERVICES = 32 << 10  # bytes together; a forecast for these may take a ten
 _READERS = cpu_threads("reader")
 
 
-async def run_scan[T](snapshot: Snapshot, scan: Callable[[Snapshot], T], *, about: Message | None = None) -> T:
+async def run_scan_in_thread_if_large[T](
+    snapshot: Snapshot, scan: Callable[[Snapshot], T], *, about: Message | None = None
+) -> T:
     """Returns `scan(snapshot)`. The scan runs on another thread if the snapshot or the message `about` is large."""
     if not (is_large(about) or _is_snapshot_large(snapshot)):
         return scan(snapshot)
     return await off_loop(partial(scan, snapshot), _READERS)
 
 
-async def run_lookup[T](snapshot: Snapshot, show: Callable[[Snapshot], T]) -> T:
+async def run_lookup_in_thread_if_large[T](snapshot: Snapshot, show: Callable[[Snapshot], T]) -> T:
     """Returns `show(snapshot)`, where `show` reads a single object.
 
     It runs on another thread only if there are many tasks or nodes. Otherwise the read is faster than a switch of threads.
     """
-    return show(snapshot) if len(snapshot.tasks) + len(snapshot.nodes) < LARGE else await run_scan(snapshot, show)
+    return (
+        show(snapshot)
+        if len(snapshot.tasks) + len(snapshot.nodes) < LARGE
+        else await run_scan_in_thread_if_large(snapshot, show)
+    )
 
 
 def _is_snapshot_large(snapshot: Snapshot) -> bool:

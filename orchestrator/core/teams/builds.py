@@ -86,17 +86,17 @@ def check_may_use_image(snapshot: Snapshot, teams: Sequence[TeamSpec], reference
     if is_bare_id(digits := reference.removeprefix("sha256:")):
         check_digest(image_rights(snapshot, teams, [f"sha256:{digits}"]), f"sha256:{digits}")
     else:
-        _refuse_digest(reference)
+        _check_name_has_no_digest(reference)
         check_image(image_rights(snapshot, teams, digests=()), reference)
 
 
 def check_may_name_image(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
     """Raises PermissionDenied unless one of the teams owns this image name, and the name has no digest."""
-    _refuse_digest(reference)
+    _check_name_has_no_digest(reference)
     image_owner(snapshot, teams, reference)
 
 
-def _refuse_digest(reference: str) -> None:
+def _check_name_has_no_digest(reference: str) -> None:
     if "@" in reference:  # a node would ignore the name
         raise PermissionDenied(
             f'only administrators may name an image by its digest here; write "{reference}" as NAME:TAG'

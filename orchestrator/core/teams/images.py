@@ -67,9 +67,7 @@ def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collect
     }
     decided = (*opened, *image_prefixes_of_teams(snapshot))
     built = {name for name in built_image_prefixes(snapshot) if not (name in names or name.startswith(decided))}
-    closed, hidden = (
-        _built_repositories_of_others(snapshot, teams, built, ImageRights(names=names)) if built else ((), ())
-    )
+    closed, hidden = _closed_built_repositories(snapshot, teams, built, ImageRights(names=names)) if built else ((), ())
     names |= dict.fromkeys(closed, False) | dict.fromkeys(opened, True)
     rights = ImageRights(
         team=teams[0].name, default_registry=registry, names=names, sender=joined_team_ids(snapshot, teams)
@@ -115,7 +113,7 @@ def built_image_prefixes(snapshot: Snapshot) -> set[str]:
     return {*recorded, *(repository_prefix(snapshot, name) for name in published)}
 
 
-def _built_repositories_of_others(
+def _closed_built_repositories(
     snapshot: Snapshot, teams: Sequence[TeamSpec], built: set[str], otherwise: ImageRights
 ) -> tuple[Collection[str], Collection[str]]:
     """Returns two sets of the image repositories in `built`, which are those that deployments have built.

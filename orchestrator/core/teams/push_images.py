@@ -34,7 +34,7 @@ from orchestrator.core.teams.images import (
 )
 
 
-def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
+def image_rights_for_running(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
     """Which images a Git push to this source may run.
 
     The result can check any image name. It can check a digest only if that is in `digests`; it forbids no other."""
@@ -44,7 +44,7 @@ def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[st
     )
 
 
-def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
+def image_rights_for_building(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
     """Which base images the builds of a push may use.
 
     Only the images of teams and of other stacks are forbidden. Even those are allowed if the stack runs them, or if its

@@ -25,7 +25,7 @@ from orchestrator.core.queries.stacks import stack_by_prefix, stack_names
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams import uses
 from orchestrator.core.teams.images import repository_prefix
-from orchestrator.core.teams.push_images import rights_to_run
+from orchestrator.core.teams.push_images import image_rights_for_running
 from orchestrator.core.teams.uses import Use
 
 type Specs = Sequence[tuple[str, Any]]  # each with the name of its kind
@@ -64,7 +64,7 @@ class _StackRights:
         source = (snapshot.table(kinds.SOURCE).by_name(stack) or Source(spec=SourceSpec(name=stack))).spec
         containers = [each for noun, spec in pushed if noun == "service" for each in image_users(spec.task)]
         digests = {digest for each in containers for digest in (each.image_digest, split_reference(each.image).digest)}
-        self._images = rights_to_run(snapshot, source, digests - {""})
+        self._images = image_rights_for_running(snapshot, source, digests - {""})
         # The nodes may have data for a volume that the managers do not know, so declaring one does not make it new.
         self._declared = {(noun, spec.name) for noun, spec in pushed if noun != "volume"}
         running = (spec for each in snapshot.services if not each.removing for spec in snapshot.specs_of(each))

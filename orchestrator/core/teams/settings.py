@@ -100,7 +100,7 @@ def _restricted_capabilities(container: types.ContainerSpec) -> Iterable[str]:
     return (name.removeprefix("CAP_") for name in added)
 
 
-def _host_paths(mount: types.Mount) -> Iterable[str]:
+def _host_paths_needing_allowance(mount: types.Mount) -> Iterable[str]:
     """The host path that an administrator must allow for a bind mount, with `:ro` or `:rshared` if that applies.
 
     A read-only mount with propagation from the host needs the allowance to write, because what the host mounts there
@@ -112,7 +112,7 @@ def _host_paths(mount: types.Mount) -> Iterable[str]:
     return [mount.source if mount.propagation in SLAVE else f"{mount.source}:rshared"]
 
 
-def _values_if_used(is_used: object) -> Iterable[str]:
+def _allowance_values_for_flag(is_used: object) -> Iterable[str]:
     """The values to check for an allowance that takes no value: one empty string if the setting is used, else none."""
     return [""] if is_used else []
 
@@ -122,12 +122,15 @@ _ALLOWABLE: Mapping[str, Mapping[str, tuple[Allowance, Callable[[Any], Iterable[
     "ContainerSpec": {
         "capabilities_add": (Allowance.CAP_ADD, _restricted_capabilities),
         "sysctls": (Allowance.SYSCTL, lambda container: container.sysctls),
-        "oom_score_adj": (Allowance.OOM_SCORE_ADJ, lambda container: _values_if_used(container.oom_score_adj < 0)),
-        "privileged": (Allowance.PRIVILEGED, lambda container: _values_if_used(container.privileged)),
-        "host_pid": (Allowance.HOST_PID, lambda container: _values_if_used(container.host_pid)),
-        "host_ipc": (Allowance.HOST_IPC, lambda container: _values_if_used(container.host_ipc)),
+        "oom_score_adj": (
+            Allowance.OOM_SCORE_ADJ,
+            lambda container: _allowance_values_for_flag(container.oom_score_adj < 0),
+        ),
+        "privileged": (Allowance.PRIVILEGED, lambda container: _allowance_values_for_flag(container.privileged)),
+        "host_pid": (Allowance.HOST_PID, lambda container: _allowance_values_for_flag(container.host_pid)),
+        "host_ipc": (Allowance.HOST_IPC, lambda container: _allowance_values_for_flag(container.host_ipc)),
     },
-    "Mount": {"type": (Allowance.BIND_MOUNT, _host_paths)},
+    "Mount": {"type": (Allowance.BIND_MOUNT, _host_paths_needing_allowance)},
     "Device": {"host": (Allowance.DEVICE, lambda device: [device.host])},
     "Ulimit": {"name": (Allowance.ULIMIT, lambda limit: {limit.name} - _FREE_ULIMITS)},
     "Resources": {
@@ -138,22 +141,24 @@ _ALLOWABLE: Mapping[str, Mapping[str, tuple[Allowance, Callable[[Any], Iterable[
         "shared": (Allowance.DEVICE, lambda it: {device_kind(each.kind) for each in (*it.shared, *it.generic)} - {""}),
     },
     "LogDriver": {"name": (Allowance.LOG_DRIVER, lambda log: {log.name} - {"", "json-file", "local", "none"})},
-    "PortConfig": {"published_port": (Allowance.RANDOM_PORT, lambda port: _values_if_used(not port.published_port))},
+    "PortConfig": {
+        "published_port": (Allowance.RANDOM_PORT, lambda port: _allowance_values_for_flag(not port.published_port))
+    },
     "NetworkAttachmentConfig": {
-        "network": (Allowance.HOST_NETWORK, lambda each: _values_if_used(each.network == HOST_NETWORK))
+        "network": (Allowance.HOST_NETWORK, lambda each: _allowance_values_for_flag(each.network == HOST_NETWORK))
     },
     "NetworkSpec": {"subnet": (Allowance.SUBNET, lambda network: {network.subnet} - {""})},
     "VolumeSpec": {
         "driver": (Allowance.VOLUME_DRIVER, lambda volume: {volume.driver} - {"", DRIVER}),
-        "options": (Allowance.VOLUME_OPT, lambda volume: _values_if_used(volume.options)),
+        "options": (Allowance.VOLUME_OPT, lambda volume: _allowance_values_for_flag(volume.options)),
     },
     "VolumeCopies": {
-        "before": (Allowance.VOLUME_HOOK, lambda copies: _values_if_used(copies.before)),
-        "after": (Allowance.VOLUME_HOOK, lambda copies: _values_if_used(copies.after)),
+        "before": (Allowance.VOLUME_HOOK, lambda copies: _allowance_values_for_flag(copies.before)),
+        "after": (Allowance.VOLUME_HOOK, lambda copies: _allowance_values_for_flag(copies.after)),
     },
     "BackupPlan": {"target": (Allowance.VOLUME_BACKUP, lambda plan: [plan.target])},
     "BuildOptions": {
-        "network": (Allowance.HOST_NETWORK, lambda build: _values_if_used(build.network == HOST_NETWORK)),
+        "network": (Allowance.HOST_NETWORK, lambda build: _allowance_values_for_flag(build.network == HOST_NETWORK)),
         "ulimits": (Allowance.ULIMIT, lambda build: {each.partition("=")[0] for each in build.ulimits} - _FREE_ULIMITS),
     },
 }
@@ -168,7 +173,7 @@ _ADVICE_FOR_MEMBERS = {
 }
 
 
-def listed_fields(message_type: str) -> set[str]:
+def fields_members_may_set(message_type: str) -> set[str]:
     """The fields that members may set, with or without an allowance."""
     return {*_FREE.get(message_type, "").split(), *_ALLOWABLE.get(message_type, ())}
 
@@ -186,7 +191,7 @@ def forbidden_settings(team: TeamSpec, message: Message, path: str = "") -> Iter
         for value in sorted(values(message)):
             if not allows(team, allowance, value):
                 yield _missing_allowance_obstacle(team, allowance, value)
-    listed = listed_fields(message.DESCRIPTOR.name)
+    listed = fields_members_may_set(message.DESCRIPTOR.name)
     for field, content in message.ListFields():
         if field.name not in listed:
             yield Obstacle(f"only administrators may use {path}{field.name}")

@@ -24,7 +24,7 @@ from swarm.v1.teams_pb2 import BuildLimits, TeamSpec
 from swarm.v1.users_pb2 import Membership, Rights
 
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.teams.push_images import check_built_image_names, rights_to_build
+from orchestrator.core.teams.push_images import check_built_image_names, image_rights_for_building
 from orchestrator.core.teams.pushes import check_build_network
 from orchestrator.core.teams.settings import forbidden_settings
 
@@ -86,7 +86,7 @@ def check_source_deploys_own_stack(peer: Peer, stack: str) -> None:
         raise PermissionDenied(f'{peer.name!r} may deploy only the stack "{peer.followed_stack}"')
 
 
-def admit_release(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -> None:
+def check_and_fill_git_deploy_request(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -> None:
     """Checks the request of a deployment from Git, and sets its commit and options from the stored source.
 
     Raises PermissionDenied, Unauthenticated."""
@@ -104,7 +104,7 @@ def admit_release(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -
     request.pruning = PRUNING_WHEN_SERVED if source.spec.prune else PRUNING_UNSPECIFIED
 
 
-def limit_build_request(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
+def check_and_limit_git_build_request(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
     """Checks the first `Solve` request of a build from Git, and returns it with a memory limit.
 
     The limit is needed because no user watches these builds. Raises PermissionDenied."""
@@ -114,7 +114,7 @@ def limit_build_request(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
     if team is None:
         check_built_image_names(snapshot, source.spec, request.options.tags)
         check_build_network(snapshot, source.spec.name, request.options.network)
-        request.options.limits.CopyFrom(BuildLimits(images=rights_to_build(snapshot, source.spec), urls=True))
+        request.options.limits.CopyFrom(BuildLimits(images=image_rights_for_building(snapshot, source.spec), urls=True))
     # A team's limit applies even if it is 0, which means no limit.
     limits = team.limits if team and team.limits.HasField("build_memory_bytes") else DEFAULT_LIMITS
     request.options.memory_bytes = source.spec.build_memory_bytes or limits.build_memory_bytes

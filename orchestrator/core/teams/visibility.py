@@ -135,7 +135,7 @@ class VisibilityFilter:
         return Snapshot(snapshot.index, tables | {kind: snapshot.table(kind) for kind in whole})
 
     def _sees_image(self, image: Image) -> bool:
-        names = [each.name for each in image.names] or [catalog.name_in_use(self._snapshot, image)]
+        names = [each.name for each in image.names] or [catalog.name_used_by_revision_or_release(self._snapshot, image)]
         return any(map(self._owns_image, names))
 
     def _owns_image(self, name: str) -> bool:

@@ -9,13 +9,13 @@ from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import Node, Task, TaskSpec
 
 from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import conflict_on, contents_on_node, known_contents
+from orchestrator.core.volumes.contents import contents_conflict_on_node, contents_on_node, known_contents
 from orchestrator.core.volumes.directories import directories_pinning_task
-from orchestrator.core.volumes.replicas import why_volume_is_taken
+from orchestrator.core.volumes.replicas import why_volume_belongs_to_other_replica
 from orchestrator.core.volumes.slots import (
     is_used_by_other_slot,
     local_volume_names,
@@ -32,20 +32,22 @@ def why_node_lacks_task_data(snapshot: Snapshot, task: Task, spec: TaskSpec, nod
     directories = list(directories_pinning_task(snapshot, task))
     if apart := next((each for each in directories if each.data.node_id != node.id), None):
         return status_for_slot_data(snapshot, apart.data, f"it cannot move to {node_name(node)}")
-    if taken := why_volume_is_taken(snapshot, task, node):
+    if taken := why_volume_belongs_to_other_replica(snapshot, task, node):
         return taken
     known = {each.name: each.node_id for each in volume_locations_of_slot(snapshot, task, spec)}
     service = snapshot.services.get(task.service_id)
     for source in local_volume_names(snapshot, spec, with_fresh=False):
         name = in_slot(source, task.service_name, task.slot)
-        if conflict := conflict_on(snapshot, name, node):
+        if conflict := contents_conflict_on_node(snapshot, name, node):
             return status_for_conflict(snapshot, name, conflict)
         is_new = (
             name not in known
             and service is not None
             and (uses_volume_in_single_slot(service, name) or bool(directories))
         )
-        volume = snapshot.volumes.in_slot(name, task.service_name, task.slot) or volume_named(snapshot, name)
+        volume = snapshot.volumes.in_slot(name, task.service_name, task.slot) or stored_volume_or_placeholder(
+            snapshot, name
+        )
         if has_primary(volume) or not (is_new or known.get(name, "") not in ("", node.id)):
             continue  # thousands of nodes may have a volume of this name, so do not list them
         if node_id := _other_node_with_slot_files(snapshot, task, source, node, known.get(name), is_new=is_new):
@@ -76,7 +78,7 @@ def _other_node_with_slot_files(
 def _target_on_file_server(snapshot: Snapshot, spec: TaskSpec) -> str:
     """The container path of a writable mount that uses a plugin or a remote device (`HOST:/PATH`). Empty if there is none."""
     for mount in spec.container.mounts:
-        for volume in (mount.volume.spec, volume_named(snapshot, mount.source).spec):
+        for volume in (mount.volume.spec, stored_volume_or_placeholder(snapshot, mount.source).spec):
             device = volume.options.get("device", "")
             if not mount.read_only and (plugin_of(volume) or ":/" in device or device.startswith("//")):
                 return mount.target

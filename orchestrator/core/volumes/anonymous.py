@@ -74,11 +74,11 @@ def anonymous_volumes_with_data(task: Task) -> list[AnonymousVolume]:
 
 def task_holding_data(tasks: Sequence[Task]) -> Task | None:
     """The task that has the data of a slot, or had it last. During a start-first update, that is still the old task."""
-    ran = [task for task in tasks if has_used_volumes(task) and not task.passed_over]
+    ran = [task for task in tasks if may_have_written_to_volumes(task) and not task.passed_over]
     return next(filter(is_wanted, ran), ran[-1] if ran else None)
 
 
-def has_used_volumes(task: Task) -> bool:
+def may_have_written_to_volumes(task: Task) -> bool:
     """Whether the task may have written to its volumes. A task may write, and be stopped before it is healthy."""
     return has_run(task) or bool(
         {each.name for each in anonymous_volumes_with_data(task)} - {each.name for each in task.inherited}
@@ -156,7 +156,7 @@ def mark_abandoned_successors(tasks: Sequence[Task]) -> Iterator[Change]:
     holder = task_holding_data(tasks) if len(tasks) > 1 else None
     if holder and is_wanted(holder) and (holder.status.anonymous_volumes or holder.status.changed_directories):
         for task in tasks[tasks.index(holder) + 1 :]:
-            if not is_wanted(task) and has_used_volumes(task) and not task.passed_over:
+            if not is_wanted(task) and may_have_written_to_volumes(task) and not task.passed_over:
                 marked = copy_of(task)
                 marked.passed_over = True
                 yield Update(marked)
@@ -210,7 +210,7 @@ def _inherited_volumes_without_sidecars(
             binds = not volume.is_unused and volume.target not in replaced
             taken.add(volume.target)
             yield InheritedVolume(volume, moved.home.node_id or holder.node_id, holder, binds)
-    if upcoming is not None and not has_used_volumes(upcoming):
+    if upcoming is not None and not may_have_written_to_volumes(upcoming):
         found = _volumes_restored_by_rollback(snapshot, service, tasks, is_first=holder is None)
         yield from (each for each in found if each.volume.target not in taken | replaced)
 

@@ -29,11 +29,11 @@ from swarm.specs.templates import in_service
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING
 from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, Task
 
-from orchestrator.core.queries.replica_volumes import exclusive_volumes
-from orchestrator.core.queries.roles import earlier_role_of
+from orchestrator.core.queries.replica_volumes import volumes_keeping_replicas_apart
+from orchestrator.core.queries.roles import role_recorded_by_upgrade
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.queries.team_rules import constraints_of
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.replicas import (
@@ -109,7 +109,7 @@ class _ServiceFacts:
         if (
             mode_name(spec).startswith("global")
             or asks_to_spread(spec)
-            or exclusive_volumes(self.snapshot, self.service)
+            or volumes_keeping_replicas_apart(self.snapshot, self.service)
         ):
             return set()
         return _shareable_volume_names(self.snapshot, spec, with_fresh=False)
@@ -117,12 +117,16 @@ class _ServiceFacts:
     @cached_property
     def primary_node_ids(self) -> set[str]:
         """The ids of the primary nodes of the volumes that the service may share with others."""
-        return {volume_named(self.snapshot, name).home.node_id for name in self.linking_volume_names} - {""}
+        return {
+            stored_volume_or_placeholder(self.snapshot, name).home.node_id for name in self.linking_volume_names
+        } - {""}
 
     @cached_property
     def has_copies(self) -> bool:
         """Whether other nodes keep copies of any volume that the service may share with others."""
-        return any(volume_named(self.snapshot, name).spec.copies.count for name in self.linking_volume_names)
+        return any(
+            stored_volume_or_placeholder(self.snapshot, name).spec.copies.count for name in self.linking_volume_names
+        )
 
     @cached_property
     def fails_over_with_stack(self) -> bool:
@@ -132,7 +136,7 @@ class _ServiceFacts:
     @property
     def is_cluster_member(self) -> bool:
         """Whether the service belongs to a cluster such as etcd: it has `swarm.quorum`, or a swarm upgrade recorded that."""
-        return bool(quorum_of(self.service.spec) or earlier_role_of(self.snapshot, self.service).cluster)
+        return bool(quorum_of(self.service.spec) or role_recorded_by_upgrade(self.snapshot, self.service).cluster)
 
     @cached_property
     def constraints(self) -> list[Constraint]:
@@ -174,14 +178,14 @@ class _SharingGroup:
     def constraints(self, without: Collection[str] = ()) -> frozenset[Constraint]:
         """The placement constraints of the group's services, except those whose ids are in `without`."""
         return frozenset(
-            self._constraint_counts
+            self._service_count_by_constraint
             - Counter(one for each in self._facts_of_members(without) for one in each.constraints)
         )
 
     def first_primary_node_id(self, without: Collection[str]) -> str:
         """The lowest id among the primary nodes of the group's volumes, ignoring the services in `without`. Empty if none."""
         return min(
-            self._primary_node_counts
+            self._service_count_by_primary_node
             - Counter(one for each in self._facts_of_members(without) for one in each.primary_node_ids),
             default="",
         )
@@ -224,11 +228,11 @@ class _SharingGroup:
         return sorted(ran, key=lambda task: (seconds_of(task.status.running_since), task.id), reverse=True)
 
     @cached_property
-    def _constraint_counts(self) -> Counter[Constraint]:
+    def _service_count_by_constraint(self) -> Counter[Constraint]:
         return Counter(constraint for each in self.services.values() for constraint in each.constraints)
 
     @cached_property
-    def _primary_node_counts(self) -> Counter[str]:
+    def _service_count_by_primary_node(self) -> Counter[str]:
         return Counter(node_id for each in self.services.values() for node_id in each.primary_node_ids)
 
 
@@ -362,7 +366,11 @@ def _find_companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Mo
         without=[own.id]
     )
     linked = sharing.group_linked_to(own)  # not the revision, because scaling does not change that
-    together = linked.find_placement() if len(linked.services) > 1 else _locate_replicas(snapshot, own, linked)
+    together = (
+        linked.find_placement()
+        if len(linked.services) > 1
+        else _placement_new_replicas_must_join(snapshot, own, linked)
+    )
     stack = own.spec.labels.get(STACK_LABEL)
     is_copied = linked.has_copies and not sharing.facts_of(own).is_cluster_member
     copied = (
@@ -374,7 +382,7 @@ def _find_companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Mo
     return Companions(direct, together, linked.constraints() if together.ids else frozenset(), *copied, taken)
 
 
-def _locate_replicas(snapshot: Snapshot, service: Service, alone: _SharingGroup) -> ServicePlacement:
+def _placement_new_replicas_must_join(snapshot: Snapshot, service: Service, alone: _SharingGroup) -> ServicePlacement:
     """Where the service's replicas run, if new ones must join them to share their volumes.
 
     Empty if they need not, or if the volumes are on several nodes already."""

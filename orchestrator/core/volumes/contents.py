@@ -31,7 +31,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Contents, Held
 
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import NodeTable, node_name
-from orchestrator.core.volumes.writers import volume_names
+from orchestrator.core.volumes.writers import mounted_volume_names_of_slot
 
 
 @dataclass(frozen=True)
@@ -128,7 +128,7 @@ def untrusted_node_ids(snapshot: Snapshot, name: str) -> set[str]:
 def _has_task_mounting(snapshot: Snapshot, node_id: str, name: str) -> bool:
     """Whether a task on the node mounts the volume. It may have stopped."""
     return any(
-        name in volume_names(revision.spec.task, task.service_name, task.slot)
+        name in mounted_volume_names_of_slot(revision.spec.task, task.service_name, task.slot)
         for task in snapshot.tasks.on_node(node_id)
         if (revision := snapshot.revisions.get(task.revision_id)) is not None
     )
@@ -281,7 +281,7 @@ def may_have_conflicting_contents(snapshot: Snapshot, name: str, also: str = "")
     return any(node.id not in ignored for node in related) or (volume is not None and volume.backup.HasField("newest"))
 
 
-def conflict_on(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict | None:
+def contents_conflict_on_node(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict | None:
     """Why tasks must not use the volume on this node. None if they may."""
     if not may_have_conflicting_contents(snapshot, name, node.id):
         return None
@@ -323,7 +323,7 @@ def _contents_used_by_primary(volume: Volume, found: Sequence[VolumeContents]) -
 def node_yet_to_report_volumes(snapshot: Snapshot) -> Node | None:
     """A ready node that has not reported its volumes since the swarm was recovered or restored, or None."""
     epoch = snapshot.cluster.restored_epoch if snapshot.cluster is not None else 0
-    ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_READY)] if epoch else []
+    ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in_state(NODE_STATE_READY)] if epoch else []
     return min((node for node in ready if node.status.epoch != epoch), key=node_name, default=None)
 
 

@@ -21,7 +21,7 @@ from orchestrator.core.queries.node_filters import NodeRequirements, Refusals, a
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import zone_of
 from orchestrator.core.volumes.primary_nodes import (
-    copies_of,
+    complete_copies_of,
     services_that_may_use,
     services_using_volume,
     volumes_needed_together,
@@ -58,7 +58,9 @@ class RequirementsCache:
         others = _other_ids_in_copy_set(snapshot, volume)
         for id_ in others.difference(self._unfit):
             demands = self.of_services_using(snapshot, snapshot.volumes[id_])
-            self._unfit[id_] = frozenset(node.id for node in snapshot.nodes if not can_run_tasks(node, demands))
+            self._unfit[id_] = frozenset(
+                node.id for node in snapshot.nodes if not meets_task_requirements(node, demands)
+            )
         return set().union(*set(map(self._unfit.__getitem__, others)))
 
     def copy_nodes_of_leading_volume(self, snapshot: Snapshot, volume: Volume) -> set[str]:
@@ -99,10 +101,10 @@ def choose_copy_nodes(
     """The nodes that should hold copies of the volume. `now` is the wall-clock time."""
     wanted, primary = volume.spec.copies.count, volume.home.node_id
     present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
-    copies = copies_of(snapshot, volume)
+    copies = complete_copies_of(snapshot, volume)
     complete = {copy.node.id for copy in copies if copy.held.generation == volume.home.generation}
     choice = _CopyNodeChooser(snapshot, volume, present, known or RequirementsCache())
-    chosen = choice.add_missing_nodes(choice.nodes_to_keep(complete, now))
+    chosen = choice.kept_and_new_nodes(choice.nodes_to_keep(complete, now))
     if len(complete.intersection(chosen)) < wanted:  # the old copies stay until the new ones are complete
         chosen += [copy.node.id for copy in copies if copy.node.id in present and copy.node.id not in chosen]
     returns = (copy_node_awaited_until(snapshot.nodes[node_id]) for node_id in present)
@@ -138,7 +140,7 @@ class _CopyNodeChooser:
             good.pop()
         return [node.id for node in good]
 
-    def add_missing_nodes(self, kept: Sequence[str]) -> list[str]:
+    def kept_and_new_nodes(self, kept: Sequence[str]) -> list[str]:
         """The `kept` nodes, and the best new ones until the volume has enough copies."""
         chosen = list(kept)
         ranked = self._ranked_new_nodes() if len(chosen) < self._wanted else []
@@ -151,11 +153,15 @@ class _CopyNodeChooser:
         return chosen
 
     def _drawbacks_of_node(self, taken_zones: Collection[str], node: Node) -> tuple[bool, ...]:
-        return not can_run_tasks(node, self._demands), node.id not in self._followed, zone_of(node) in taken_zones
+        return (
+            not meets_task_requirements(node, self._demands),
+            node.id not in self._followed,
+            zone_of(node) in taken_zones,
+        )
 
     def _is_unable_to_run_tasks(self, node: Node) -> bool:
         """Whether the node is up, but cannot run the volume's tasks."""
-        return copy_node_awaited_until(node) == float("inf") and not can_run_tasks(node, self._demands)
+        return copy_node_awaited_until(node) == float("inf") and not meets_task_requirements(node, self._demands)
 
     def _should_copy_go_to_another_node(self, node: Node) -> bool:
         """Whether another node should get this node's copy.
@@ -163,10 +169,11 @@ class _CopyNodeChooser:
         It should if only the other node can run the volume's tasks, or only it has the volumes that fail over with this
         one."""
         if self._is_unable_to_run_tasks(node):
-            return any(can_run_tasks(other, self._demands) for other in self._ranked_new_nodes())
+            return any(meets_task_requirements(other, self._demands) for other in self._ranked_new_nodes())
         if self._followed and node.id not in self._followed:
             return any(
-                other.id in self._followed and can_run_tasks(other, self._demands) for other in self._ranked_new_nodes()
+                other.id in self._followed and meets_task_requirements(other, self._demands)
+                for other in self._ranked_new_nodes()
             )
         return False
 
@@ -186,7 +193,7 @@ def rank_copy_nodes(
     together, copies_on = known.ids_of_volumes_mounted_with(snapshot, volume), snapshot.volumes.ids_with_copy_on
     nodes = [node for node in snapshot.nodes if node.id not in without and can_receive_volume(node)]
     nodes.sort(key=lambda node: (together.isdisjoint(copies_on(node.id)), len(copies_on(node.id)), node.id))
-    return sorted(nodes, key=lambda node: (not can_run_tasks(node, demands), node.id in unfit_for_set))
+    return sorted(nodes, key=lambda node: (not meets_task_requirements(node, demands), node.id in unfit_for_set))
 
 
 def volumes_mounted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
@@ -216,7 +223,7 @@ def requirements_for_copy_node(snapshot: Snapshot, service: Service) -> NodeRequ
     return replace(all_node_requirements(snapshot, service.id, service.spec.task), key=None, plugins=())
 
 
-def can_run_tasks(node: Node, demands: Sequence[NodeRequirements]) -> bool:
+def meets_task_requirements(node: Node, demands: Sequence[NodeRequirements]) -> bool:
     """Whether the constraints and the platform of the tasks allow the node."""
     return not any(demand.why_node_is_unsuitable(node, Refusals(), has_data=True) for demand in demands)
 

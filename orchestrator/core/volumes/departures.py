@@ -28,7 +28,7 @@ from orchestrator.core.volumes.groups import (
 )
 from orchestrator.core.volumes.room import FreeResources
 from orchestrator.core.volumes.slot_data import placeholder_task, tasks_of_slot
-from orchestrator.core.volumes.slots import has_no_files
+from orchestrator.core.volumes.slots import is_volume_empty_on_node
 from orchestrator.core.volumes.targets import MoveTargets
 from orchestrator.core.volumes.users import VolumeSlotIndex
 
@@ -114,7 +114,7 @@ def may_drain_skip(snapshot: Snapshot, group: MoveGroup) -> bool:
     )
     is_awaited = any(is_live(task) and task.status.cause == TASK_CAUSE_AWAITS_DATA for task in tasks)
     holds_tasks = is_awaited or (not group.is_idle and any(volume.home.node_id for volume in volumes))
-    return not holds_tasks and all(has_no_files(snapshot, group.node, name) for name in group.names)
+    return not holds_tasks and all(is_volume_empty_on_node(snapshot, group.node, name) for name in group.names)
 
 
 def moving_volume(snapshot: Snapshot, name: str, node: Node) -> Volume | None:

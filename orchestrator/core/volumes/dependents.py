@@ -16,7 +16,7 @@ from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.queries.volumes import mount_holds_data, volume_named
+from orchestrator.core.queries.volumes import mount_holds_data, stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.anonymous import has_anonymous_data
 from orchestrator.core.volumes.directories import directories_pinning_service
@@ -62,7 +62,10 @@ def _find_dependents(snapshot: Snapshot, service: Service) -> Iterator[Service]:
 def _has_data(snapshot: Snapshot, service: Service) -> bool:
     written = (each for each in volume_mounts(service.spec.task) if not each.read_only)
     return not service.removing and (
-        any(mount_holds_data(snapshot, each, volume_named(snapshot, each.source).spec) for each in written)
+        any(
+            mount_holds_data(snapshot, each, stored_volume_or_placeholder(snapshot, each.source).spec)
+            for each in written
+        )
         or has_anonymous_data(snapshot, service)
         or bool(directories_pinning_service(snapshot, service))
     )

@@ -85,7 +85,8 @@ def _update_nodes_cleanup_lists(
         for node in nodes
     }
     services = {
-        node.id: _removed_services_to_keep(node, volumes[node.id], removed[node.id], taken_over) for node in nodes
+        node.id: _removed_service_ids_with_volumes_left(node, volumes[node.id], removed[node.id], taken_over)
+        for node in nodes
     }
     entries = {node.id: set_aside.entries(node, volumes[node.id], services[node.id]) for node in nodes}
     too_many = surplus_rollback_volumes(snapshot, entries)
@@ -104,7 +105,7 @@ def _update_nodes_cleanup_lists(
             yield Update(changed)
 
 
-def _removed_services_to_keep(
+def _removed_service_ids_with_volumes_left(
     node: Node, volumes: Mapping[str, AnonymousOwner], added: Collection[str], taken_over: set[str]
 ) -> list[str]:
     """The new `Node.removed_services`: the ids of the removed services that may still have volumes on the node.

@@ -26,7 +26,7 @@ from orchestrator.core.store.states import has_run
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import known_contents
 from orchestrator.core.volumes.directories import directories_pinning_service
-from orchestrator.core.volumes.slots import has_no_files
+from orchestrator.core.volumes.slots import is_volume_empty_on_node
 
 
 @dataclass(frozen=True)
@@ -102,15 +102,15 @@ def _replacements_for_each_slot_or_node(
         if node := snapshot.nodes.get(task.node_id):
             values = values_of(task, mounts.before, node.description)
             names = expanded(old, values), expanded(new, values)
-            is_empty = has_no_files(snapshot, node, volume_of(names[0]))
-            has_written = _has_mounted(snapshot, task, mounts.old) and not is_empty
+            is_empty = is_volume_empty_on_node(snapshot, node, volume_of(names[0]))
+            has_written = _has_task_started_with_mount(snapshot, task, mounts.old) and not is_empty
             is_used[names] = is_used.get(names, False) or has_written
     for (one, other), was_used in sorted(is_used.items()):
         if one != other:
             yield VolumeReplacement(mounts, after, mount, one, other, was_used)
 
 
-def _has_mounted(snapshot: Snapshot, task: Task, mount: Mount) -> bool:
+def _has_task_started_with_mount(snapshot: Snapshot, task: Task, mount: Mount) -> bool:
     has_started = has_run(task) or task.status.state in (TASK_STATE_STARTING, TASK_STATE_RUNNING)
     revision = snapshot.revisions.get(task.revision_id) if has_started else None
     return revision is not None and any(each.source == mount.source for each in revision.spec.task.container.mounts)

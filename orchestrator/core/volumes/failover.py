@@ -32,15 +32,19 @@ from orchestrator.core.volumes.contents import (
     is_up_to_date,
     known_contents,
 )
-from orchestrator.core.volumes.copies import can_run_tasks, requirements_of_services_using, volumes_mounted_with
-from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.copies import (
+    meets_task_requirements,
+    requirements_of_services_using,
+    volumes_mounted_with,
+)
+from orchestrator.core.volumes.members import quorum_writing_to
 from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
-    copies_of,
-    copies_to_avoid,
+    complete_copies_of,
     has_wrong_files_in_copy,
     other_volumes_in_copy_set,
     set_primary,
+    slightly_newer_copies_with_wrong_files,
     volume_report_of,
 )
 from orchestrator.core.volumes.promotion import apply_promotion
@@ -79,7 +83,7 @@ def replace_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, 
     if not promoted and node is None and (back := _contents_of_rejoined_host(volume, found)):
         set_primary(snapshot, volume, back.node_id, now, keeps_own=True, given_up=[back])
         return None
-    if not promoted and not copies_of(snapshot, volume):
+    if not promoted and not complete_copies_of(snapshot, volume):
         return None
     if _may_hold_lease(node, volume) and not primary.HasField("leaving_since"):
         primary.leaving_since.CopyFrom(timestamp(now))
@@ -150,7 +154,7 @@ def copy_for_failover(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None
     primary, found = volume.home, known_contents(snapshot, volume.spec.name)
     lost = contents_on_node(found, primary.node_id, own=True)
     last = primary.removed.contents if lost is None else lost.contents
-    others, copies = [each for each in found if each is not lost], copies_of(snapshot, volume)
+    others, copies = [each for each in found if each is not lost], complete_copies_of(snapshot, volume)
 
     def may_take_over(copy: CompleteCopy) -> bool:
         reported = contents_on_node(others, copy.node.id, own=False)
@@ -159,14 +163,14 @@ def copy_for_failover(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None
         is_behind = versions.contains(last.version, reported.contents.version)
         avoided = (
             contents_on_node(others, each.node.id, own=False)
-            for each in copies_to_avoid(snapshot, volume, copy, copies)
+            for each in slightly_newer_copies_with_wrong_files(snapshot, volume, copy, copies)
         )
         ignored = [each for each in avoided if each and each.contents.version.term == reported.contents.version.term]
         counted = [each for each in others if each not in ignored]
         return copy.is_reachable and is_up_to_date(reported, counted) and (is_behind or not was_passed_over)
 
     beside, demands = _nodes_of_volumes_mounted_with(snapshot, volume), requirements_of_services_using(snapshot, volume)
-    fit = [] if primary.conflict or quorum_using(snapshot, volume) else filter(may_take_over, copies)
+    fit = [] if primary.conflict or quorum_writing_to(snapshot, volume) else filter(may_take_over, copies)
 
     def drawbacks(copy: CompleteCopy) -> tuple[bool, bool, int, bool]:
         left_out = sum(
@@ -174,7 +178,7 @@ def copy_for_failover(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None
             for each in other_volumes_in_copy_set(snapshot, volume)
         )
         differs = has_wrong_files_in_copy(snapshot, volume, copy.node)
-        return not can_run_tasks(copy.node, demands), copy.node.id not in beside, left_out, differs
+        return not meets_task_requirements(copy.node, demands), copy.node.id not in beside, left_out, differs
 
     return min(fit, key=drawbacks, default=None)
 
@@ -183,8 +187,8 @@ def _can_fail_over_to_same_node(snapshot: Snapshot, other: Volume, lost: Volume,
     """Whether `other`, a volume that fails over together with `lost`, can fail over to the node, or is there already."""
     if other.home.node_id != lost.home.node_id:
         return other.home.node_id == node.id
-    has_copy = any(copy.node.id == node.id for copy in copies_of(snapshot, other))
-    return has_copy and can_run_tasks(node, requirements_of_services_using(snapshot, other))
+    has_copy = any(copy.node.id == node.id for copy in complete_copies_of(snapshot, other))
+    return has_copy and meets_task_requirements(node, requirements_of_services_using(snapshot, other))
 
 
 def _nodes_of_volumes_mounted_with(snapshot: Snapshot, volume: Volume) -> set[str]:

@@ -13,7 +13,7 @@ from swarm.v1.types_pb2 import Node, Service, TaskImage, Volume
 from orchestrator.core.queries.pods import pod_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.copies import can_run_tasks, requirements_for_copy_node
+from orchestrator.core.volumes.copies import meets_task_requirements, requirements_for_copy_node
 from orchestrator.core.volumes.primary_nodes import services_that_may_use, volumes_needed_together
 
 
@@ -45,10 +45,14 @@ def nodes_able_to_run(snapshot: Snapshot, service: Service, node_ids: Set[str]) 
     demands = (
         [requirements_for_copy_node(snapshot, each) for each in pod_services(snapshot, service)] if node_ids else []
     )
-    return {node.id for node in map(snapshot.nodes.get, node_ids) if node is not None and can_run_tasks(node, demands)}
+    return {
+        node.id
+        for node in map(snapshot.nodes.get, node_ids)
+        if node is not None and meets_task_requirements(node, demands)
+    }
 
 
-def images_of(snapshot: Snapshot, service: Service) -> list[TaskImage]:
+def images_of_next_tasks(snapshot: Snapshot, service: Service) -> list[TaskImage]:
     """The images that the service's next tasks may get. During an update, these include the images of its old tasks."""
     tasks = filter(is_live, snapshot.tasks.of_service(service.id))
     revisions = filter(None, map(snapshot.revisions.get, {task.revision_id for task in tasks}))
@@ -62,6 +66,6 @@ def service_ids_needing_images(snapshot: Snapshot, node: Node, digests: Set[str]
     volumes = filter(has_failover, snapshot.volumes.with_copy_on(node.id))
     users = {each.id: each for volume in volumes for each in services_that_may_use(snapshot, volume.spec.name)}
     for service in {each.id: each for user in users.values() for each in pod_services(snapshot, user)}.values():
-        has_image = any(image.digest in digests for image in images_of(snapshot, service))
+        has_image = any(image.digest in digests for image in images_of_next_tasks(snapshot, service))
         if has_image and nodes_able_to_run(snapshot, service, failover_node_ids(snapshot, service) & {node.id}):
             yield service.id

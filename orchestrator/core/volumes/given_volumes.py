@@ -20,7 +20,7 @@ from swarm.specs.templates import expanded, values_of
 from swarm.v1.types_pb2 import NODE_STATE_READY, GivenVolumes, Node, Task, Volume
 
 from orchestrator.core.queries.clones import find_owning_clone
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.states import has_run
@@ -127,7 +127,9 @@ def _nodes_chosen_for_volume(snapshot: Snapshot, name: str) -> set[str]:
     """The ids of the nodes that the managers chose to hold the volume, a copy of it, or its data in a cloned stack."""
     clone = find_owning_clone(snapshot, name)
     cloned = {each.node_id for each in clone.copy.volumes if each.name == name} if clone is not None else set()
-    return cloned.union(*map(copy_holders, (volume_named(snapshot, name), *snapshot.volumes.namesakes(name))))
+    return cloned.union(
+        *map(copy_holders, (stored_volume_or_placeholder(snapshot, name), *snapshot.volumes.namesakes(name)))
+    )
 
 
 def _mounted_volume_names(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> Iterator[str]:

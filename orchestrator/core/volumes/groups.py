@@ -22,7 +22,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
     VolumeContents,
     cached_contents_reported_by,
-    conflict_on,
+    contents_conflict_on_node,
     contents_on_node,
     contents_reported_by,
     known_contents,
@@ -84,7 +84,7 @@ def move_groups_of(snapshot: Snapshot, users: VolumeSlotIndex, node: Node, names
         for name in linked:  # the list grows
             if name in seen or not volume_pins_tasks(snapshot, name, (each.spec for each in users.mounts(name))):
                 continue
-            member = _examine_volume(snapshot, users, node, name)
+            member = _volume_with_slots_and_stay_cause(snapshot, users, node, name)
             if name != first and not any(user.owner in owners and user.node_id == node.id for user in member.users):
                 continue  # the slot has this one elsewhere, or not yet
             if member.is_namesake and reports_no_volume(node, name) and not any(user.is_kept for user in member.users):
@@ -104,7 +104,9 @@ def reports_no_volume(node: Node, name: str) -> bool:
     return is_reporting and not any(contents_reported_by(node, name))
 
 
-def _examine_volume(snapshot: Snapshot, users: VolumeSlotIndex, node: Node, name: str) -> GroupedVolume:
+def _volume_with_slots_and_stay_cause(
+    snapshot: Snapshot, users: VolumeSlotIndex, node: Node, name: str
+) -> GroupedVolume:
     """Finds the slots that use the node's volume of this name, and any reason why it cannot move."""
     volume = snapshot.volumes.on_node(name, node.id) or Volume()
     is_home = volume.home.node_id == node.id
@@ -230,5 +232,5 @@ def _has_host_directory_on(snapshot: Snapshot, user: VolumeSlot, node: Node) -> 
 def _has_untrusted_or_conflicting_files(snapshot: Snapshot, volume: Volume, name: str, node: Node) -> bool:
     if volume.home.node_id != node.id and node.id in untrusted_node_ids(snapshot, name):
         return True
-    conflict = conflict_on(snapshot, name, node)
+    conflict = contents_conflict_on_node(snapshot, name, node)
     return conflict is not None and not (conflict.may_be_late_report and volume.home.next_node_id)

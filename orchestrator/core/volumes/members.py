@@ -24,7 +24,7 @@ from orchestrator.core.queries.quorums import (
     services_of_quorum,
     services_replicating_data_of,
 )
-from orchestrator.core.queries.roles import earlier_role_of
+from orchestrator.core.queries.roles import role_recorded_by_upgrade
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.primary_nodes import services_using_volume, slots_with_own_volumes
 
@@ -48,7 +48,7 @@ def cluster_members_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpe
     return lookalikes(spec, lambda name: (each.spec for each in named(name) if not each.removing))
 
 
-def quorum_using(snapshot: Snapshot, volume: Volume) -> Quorum | None:
+def quorum_writing_to(snapshot: Snapshot, volume: Volume) -> Quorum | None:
     """The quorum (`swarm.quorum`) of the service that writes to the volume. None unless it has several members."""
     quorums = (quorum_of(service.spec) for service, _ in _slots_writing_to(snapshot, volume))
     return next((each for each in quorums if each and len(members_of_quorum(snapshot, each)) > 1), None)
@@ -56,7 +56,7 @@ def quorum_using(snapshot: Snapshot, volume: Volume) -> Quorum | None:
 
 def why_quorum_needs_volume(snapshot: Snapshot, volume: Volume) -> str:
     """Warns that a quorum without a majority may need the volume to regain one. Empty for other volumes."""
-    quorum = quorum_using(snapshot, volume)
+    quorum = quorum_writing_to(snapshot, volume)
     if quorum is None or has_majority(members_of_quorum(snapshot, quorum)):
         return ""
     return f"the quorum {quorum.name} has no majority, and may never regain it without the volume {volume.spec.name}"
@@ -75,10 +75,10 @@ def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
     return {quorum: volumes_written_by_quorum(snapshot, quorum) for quorum in all_quorums(snapshot)}
 
 
-def cluster_member_using(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
+def cluster_member_writing_to(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
     """The slot that writes to the volume, if it is a cluster's member that should stay apart from the others."""
     for service, slot in _slots_writing_to(snapshot, volume):
-        if cluster := earlier_role_of(snapshot, service).cluster:
+        if cluster := role_recorded_by_upgrade(snapshot, service).cluster:
             return MemberSlot(cluster, service.spec.name, slot)
         if peers := services_replicating_data_of(snapshot, service):
             return MemberSlot(peers[0].spec.name, service.spec.name, slot)

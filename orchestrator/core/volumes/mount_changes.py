@@ -10,7 +10,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 from orchestrator.core.store import Snapshot, kinds
 
 
-def check_declared_options(snapshot: Snapshot, new: ServiceSpec, old: ServiceSpec) -> None:
+def check_mount_options_match_volume(snapshot: Snapshot, new: ServiceSpec, old: ServiceSpec) -> None:
     """Raises InvalidArgument if a mount gets new options that differ from those that the managers store for its volume.
 
     The stored options would override the mount's."""

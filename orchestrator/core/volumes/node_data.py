@@ -18,8 +18,8 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.contents import VolumeContents, contents_on_node, known_contents
 from orchestrator.core.volumes.departures import MEANT_TO_STAY, drain_outcomes
 from orchestrator.core.volumes.groups import MOVES, Cause
-from orchestrator.core.volumes.primary_nodes import copies_of, is_missing_on_primary
-from orchestrator.core.volumes.slots import has_no_files
+from orchestrator.core.volumes.primary_nodes import complete_copies_of, is_missing_on_primary
+from orchestrator.core.volumes.slots import is_volume_empty_on_node
 from orchestrator.core.volumes.usage import service_names_by_volume
 
 UNREPORTED = "(unreported)"  # stands for the volumes that did not fit into the node's report
@@ -97,7 +97,7 @@ def _own_volumes_and_directories_at_risk(snapshot: Snapshot, node: Node) -> Iter
     found = drain_outcomes(snapshot, node)
     using = service_names_by_volume(snapshot) if any(each.cause == control.STAY_CAUSE_GLOBAL for each in found) else {}
     for each in found:
-        if each.cause == control.STAY_CAUSE_MISSING or has_no_files(snapshot, node, each.name):
+        if each.cause == control.STAY_CAUSE_MISSING or is_volume_empty_on_node(snapshot, node, each.name):
             continue
         services = sorted(using.get(each.name, ())) if each.cause == control.STAY_CAUSE_GLOBAL else each.services
         if services or not _are_all_writes_on_another_node(snapshot, each.name, node):
@@ -126,7 +126,7 @@ def _survives_loss_of_node(snapshot: Snapshot, volume: Volume, node: Node) -> bo
     """Whether the volume has a copy on another node that is not down, or a backup that is not on this node's host.
 
     The files that an unfinished move has sent are ignored. They lack the last writes, and the user has not asked for a copy."""
-    holders = (each.node for each in copies_of(snapshot, volume) if volume.spec.copies.count)
+    holders = (each.node for each in complete_copies_of(snapshot, volume) if volume.spec.copies.count)
     if any(each.id != node.id and each.status.state != NODE_STATE_DOWN for each in holders):
         return True
     is_on_host = volume.backup.node_id == node.id and left_behind(volume, "another node") is not None

@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_READY, Volume, Volu
 from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
 from orchestrator.core.volumes.contents import known_contents, nodes_never_given_volume
-from orchestrator.core.volumes.single_writers import check_single_writer_label
+from orchestrator.core.volumes.single_writers import check_labelled_volume_has_one_writer
 from orchestrator.core.volumes.users import RELEASED, VolumeSlotIndex
 
 MAX_CHANGED = 100  # volumes in one round; their changes start the next one
@@ -36,7 +36,7 @@ def pattern_for(snapshot: Snapshot, name: str) -> VolumeSpec | None:
     return max(own, key=lambda each: precision(each.name), default=None)
 
 
-def follows_pattern(volume: Volume) -> bool:
+def has_only_pattern_settings(volume: Volume) -> bool:
     """Whether the volume still has the copy and backup settings that the managers gave it, and none from a user."""
     spec, model = volume.spec, volume.model
     return volume.HasField("model") and (spec.copies, spec.backups) == (model.copies, model.backups)
@@ -56,7 +56,7 @@ def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change
         volume = _with_pattern_settings(stored or Volume(spec=VolumeSpec(name=name, driver=DRIVER)), pattern)
         with suppress(FailedPrecondition, InUse, InvalidArgument, NotFound):  # a user could not declare that either
             check_volume_spec(volume.spec)
-            check_single_writer_label(snapshot, volume.spec)
+            check_labelled_volume_has_one_writer(snapshot, volume.spec)
             volume.id = volume.id or new_id()
             changes.append(Update(volume) if stored else Create(volume))
         if len(changes) == MAX_CHANGED:
@@ -70,11 +70,11 @@ def _volumes_lacking_pattern_settings(snapshot: Snapshot) -> Iterator[tuple[str,
     If a volume's pattern was removed, the volume keeps its settings, and a less precise pattern does not replace them."""
     if not len(snapshot.table(kinds.VOLUME_PATTERN)):
         return
-    ready = (snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_READY))
+    ready = (snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in_state(NODE_STATE_READY))
     names = {used.name for node in ready for used in node.description.used_volumes}
     for name in sorted(names.union(each.spec.name for each in snapshot.volumes if each.model.name)):
         stored, pattern = snapshot.volumes.by_name(name), pattern_for(snapshot, name)
-        if pattern is None or (stored and (stored.model == pattern or not follows_pattern(stored))):
+        if pattern is None or (stored and (stored.model == pattern or not has_only_pattern_settings(stored))):
             continue
         if stored is None or precision(pattern.name) >= precision(stored.model.name):
             yield name, pattern

@@ -140,12 +140,12 @@ def _mounted_volume_names(snapshot: Snapshot, service: Service) -> _MountedNames
 
 def slots_with_own_volumes(snapshot: Snapshot, service: Service) -> list[int]:
     """The numbers of the service's slots if their volumes may differ. Otherwise `[0]`, which stands for all slots."""
-    differ = has_templated_mounts(service.spec.task) or snapshot.volumes.namesakes_of(service.spec.name)
+    differ = has_templated_mounts(service.spec.task) or snapshot.volumes.namesakes_used_by_service(service.spec.name)
     slots = snapshot.tasks.slots(service.id) if differ or anonymous.has_anonymous_data(snapshot, service) else ()
     return sorted({tasks[0].slot for _, tasks in slots}) or [0]
 
 
-def must_stop_service(primary: VolumeHome, service_id: str) -> bool:
+def must_service_stop_for_move_or_failover(primary: VolumeHome, service_id: str) -> bool:
     """Whether a move or failover of the volume requires the service's tasks on the primary node to stop."""
     return primary.HasField("leaving_since") or (bool(primary.next_node_id) and service_id in primary.stopping_first)
 
@@ -194,7 +194,7 @@ def volume_report_of(node: Node | None, volume: Volume) -> HeldVolume:
     return next((held for held in reports if held.name == volume.spec.name), HeldVolume())
 
 
-def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[CompleteCopy]:
+def complete_copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[CompleteCopy]:
     """All complete copies of a volume outside its primary node, the newest first. Some of their nodes may be down.
 
     Only the nodes that the managers chose are considered, so no other node can claim a volume."""
@@ -227,7 +227,7 @@ def has_wrong_files_in_copy(snapshot: Snapshot, volume: Volume, node: Node) -> b
     )
 
 
-def copies_to_avoid(
+def slightly_newer_copies_with_wrong_files(
     snapshot: Snapshot, volume: Volume, copy: CompleteCopy, copies: Sequence[CompleteCopy]
 ) -> list[CompleteCopy]:
     """The `copies` with wrong files that are at most slightly newer than `copy`, so that `copy` is the better choice.
@@ -250,8 +250,12 @@ def best_reachable_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | No
 
     A node that meets the constraints of the volume's services is preferred, then a copy without wrong files, and then
     the newest."""
-    reachable = [copy for copy in copies_of(snapshot, volume) if copy.is_reachable]
-    avoided = {each.node.id for copy in reachable for each in copies_to_avoid(snapshot, volume, copy, reachable)}
+    reachable = [copy for copy in complete_copies_of(snapshot, volume) if copy.is_reachable]
+    avoided = {
+        each.node.id
+        for copy in reachable
+        for each in slightly_newer_copies_with_wrong_files(snapshot, volume, copy, reachable)
+    }
     return min(
         reachable,
         key=lambda copy: (
@@ -267,7 +271,7 @@ def default_copy_to_promote(snapshot: Snapshot, volume: Volume, node_id: str = "
 
     None if the primary node is not lost. Also None if the copy lacks writes that exist elsewhere, for example in a
     backup. Writes that only the primary node or other copies have do not matter."""
-    copies = copies_of(snapshot, volume)
+    copies = complete_copies_of(snapshot, volume)
     copy = (
         next((each for each in copies if each.node.id == node_id), None)
         if node_id
@@ -277,7 +281,13 @@ def default_copy_to_promote(snapshot: Snapshot, volume: Volume, node_id: str = "
         return None
     found, kept = known_contents(snapshot, volume.spec.name), {each.node.id for each in copies}
     others = [each for each in found if each.node_id not in ({volume.home.node_id} if each.is_own else kept)]
-    avoided = [] if node_id else copies_to_avoid(snapshot, volume, copy, [each for each in copies if each.is_reachable])
+    avoided = (
+        []
+        if node_id
+        else slightly_newer_copies_with_wrong_files(
+            snapshot, volume, copy, [each for each in copies if each.is_reachable]
+        )
+    )
     for choice in (copy, *avoided):  # an avoided copy may be the only one that has all writes of the latest backup
         reported = contents_on_node(found, choice.node.id, own=False)
         if reported is not None and is_up_to_date(reported, others):

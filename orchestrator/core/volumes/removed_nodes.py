@@ -17,7 +17,7 @@ from swarm.rules import volume_versions as versions
 from swarm.specs.storage.volumes import DRIVER, has_primary
 from swarm.v1.types_pb2 import Node, RemovedHome, Service, SlotData, Volume, VolumeHome
 
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.volumes.contents import (
     VolumeContents,
@@ -28,7 +28,7 @@ from orchestrator.core.volumes.contents import (
 )
 from orchestrator.core.volumes.primary_nodes import services_using_volume, set_primary
 from orchestrator.core.volumes.slot_data import data_of_service, entry_to_start_empty, with_slot_data
-from orchestrator.core.volumes.slots import has_no_files, nodes_last_using_volume
+from orchestrator.core.volumes.slots import is_volume_empty_on_node, nodes_last_using_volume
 from orchestrator.core.volumes.stranded import do_all_tasks_share_files
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.core.volumes.users import VolumeSlotIndex
@@ -48,15 +48,19 @@ def _record_node_as_lost_primary(snapshot: Snapshot, node: Node, now: float) -> 
     }
     users = VolumeSlotIndex(snapshot)
     for name in sorted(primary_here | {used.name for used in node.description.used_volumes}):
-        volume, found = copy_of(volume_named(snapshot, name)), known_contents(snapshot, name)
+        volume, found = copy_of(stored_volume_or_placeholder(snapshot, name)), known_contents(snapshot, name)
         own = contents_on_node(found, node.id, own=True)
         if name not in primary_here:
-            if volume.home.node_id or own is None or not _would_files_be_missed(snapshot, volume, node, own, found):
+            if (
+                volume.home.node_id
+                or own is None
+                or not _has_files_that_all_tasks_need(snapshot, volume, node, own, found)
+            ):
                 continue
             set_primary(snapshot, volume, node.id, now, keeps_own=True)
         removed = RemovedHome(hostname=node.description.hostname, contents=own.contents if own else None)
         volume.home.removed.CopyFrom(removed)
-        if has_no_files(snapshot, node, name) and all(each.is_empty for each in found):
+        if is_volume_empty_on_node(snapshot, node, name) and all(each.is_empty for each in found):
             clear_primary(volume)
         if volume.id:
             yield Update(volume)
@@ -67,12 +71,12 @@ def _record_node_as_lost_primary(snapshot: Snapshot, node: Node, now: float) -> 
             yield Create(volume)
 
 
-def _would_files_be_missed(
+def _has_files_that_all_tasks_need(
     snapshot: Snapshot, volume: Volume, node: Node, own: VolumeContents, found: list[VolumeContents]
 ) -> bool:
     """Whether the removed node has the files that every task with this volume needs, also tasks of future services."""
     name, users = volume.spec.name, list(services_using_volume(snapshot, volume))
-    if has_no_files(snapshot, node, name) or not do_all_tasks_share_files(snapshot, volume):
+    if is_volume_empty_on_node(snapshot, node, name) or not do_all_tasks_share_files(snapshot, volume):
         return False
     if is_superseded_volume(name) and not any(mounts_volume(each.spec.task, name) for each in users):
         return False  # a drain leaves it, and no task will wait for it
@@ -102,11 +106,13 @@ def _record_slot_data(snapshot: Snapshot, service: Service, node: Node) -> Itera
     entries, hostname = [], node.description.hostname or node.id
     for each in data_of_service(snapshot, service):
         is_volume = each.kind == SlotData.KIND_VOLUME
-        if each.node_id != node.id or (is_volume and volume_named(snapshot, each.name).home.node_id):
+        if each.node_id != node.id or (is_volume and stored_volume_or_placeholder(snapshot, each.name).home.node_id):
             continue
         each.hostname = hostname
-        entries.append(entry_to_start_empty(each) if is_volume and has_no_files(snapshot, node, each.name) else each)
-    for volume in snapshot.volumes.namesakes_of(service.spec.name):
+        entries.append(
+            entry_to_start_empty(each) if is_volume and is_volume_empty_on_node(snapshot, node, each.name) else each
+        )
+    for volume in snapshot.volumes.namesakes_used_by_service(service.spec.name):
         if volume.home.node_id == node.id:  # it may have arrived there, and no task has shown that yet
             entries.append(
                 SlotData(slot=volume.namesake.slot, name=volume.spec.name, node_id=node.id, hostname=hostname)

@@ -9,9 +9,9 @@ from swarm.v1.types_pb2 import Node, Service, Task
 
 from orchestrator.core.queries.replica_volumes import (
     VolumeSharing,
-    exclusive_volumes,
-    has_several_tasks,
+    may_have_several_tasks,
     volume_sharing_of,
+    volumes_keeping_replicas_apart,
 )
 from orchestrator.core.queries.roles import is_database
 from orchestrator.core.store import Snapshot
@@ -27,7 +27,7 @@ def must_replicas_share_node(snapshot: Snapshot, service: Service) -> bool:
 
     If the service does not say whether its replicas share files, the result is true once a task has written some. The
     exception is a service that a swarm upgrade has recorded as a database."""
-    if not has_several_tasks(service):
+    if not may_have_several_tasks(service):
         return False
     sharing = volume_sharing_of(snapshot, service)
     if sharing is VolumeSharing.UNDECLARED:
@@ -42,19 +42,19 @@ def volumes_written_by(snapshot: Snapshot, service: Service) -> set[str]:
 
 def nodes_of_database_replicas(snapshot: Snapshot, service: Service) -> set[tuple[int, str]]:
     """Pairs of a slot and the id of the node with its volume, for a database whose replicas each need their own node."""
-    if not (names := exclusive_volumes(snapshot, service)):
+    if not (names := volumes_keeping_replicas_apart(snapshot, service)):
         return set()
     slots = {task.slot for task in snapshot.tasks.of_service(service.id) if is_wanted(task)}
     used = (each for each in data_of_service(snapshot, service) if each.slot in slots and each.name in names)
     return {(each.slot, each.node_id) for each in used if each.node_id}
 
 
-def why_volume_is_taken(snapshot: Snapshot, task: Task, node: Node) -> Waiting | None:
+def why_volume_belongs_to_other_replica(snapshot: Snapshot, task: Task, node: Node) -> Waiting | None:
     """The status of a database's task that must wait, because the volume on this node belongs to another replica. Else None.
 
     The other replica need not be running there: its task may be stopping, or its slot may only have its files on that node."""
     service = snapshot.services.get(task.service_id)
-    if service is None or not (names := exclusive_volumes(snapshot, service)):
+    if service is None or not (names := volumes_keeping_replicas_apart(snapshot, service)):
         return None
     owners = {slot for slot, node_id in nodes_of_database_replicas(snapshot, service) if node_id == node.id}
     others = set() if task.slot in owners else owners

@@ -20,7 +20,7 @@ from orchestrator.core.queries.node_filters import (
     all_node_requirements,
     explain_unsuitable_node,
 )
-from orchestrator.core.queries.pods import pod_revision_of
+from orchestrator.core.queries.pods import revision_with_listed_sidecars
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.tallies import NodeTally, tally_node
 from orchestrator.core.store import Snapshot
@@ -52,7 +52,7 @@ class IncomingSlot(NamedTuple):
 
 
 def requirements_of_tasks(snapshot: Snapshot, tasks: Iterable[Task]) -> list[SlotRequirements]:
-    pods = ((task, pod_revision_of(snapshot, task)) for task in tasks)
+    pods = ((task, revision_with_listed_sidecars(snapshot, task)) for task in tasks)
     return [
         SlotRequirements(task, all_node_requirements(snapshot, task.service_id, pod.spec.task))
         for task, pod in pods
@@ -93,7 +93,7 @@ def incoming_slots(snapshot: Snapshot, users: VolumeSlotIndex) -> list[IncomingS
 def _incoming_slots_awaiting_placement(snapshot: Snapshot) -> Iterator[IncomingSlot]:
     for task in snapshot.tasks.unplaced():
         last = last_placed_task(snapshot, task) if task.slot and not task.partner_id and is_live(task) else None
-        if last is None or holds_node_resources(last) or (pod := pod_revision_of(snapshot, task)) is None:
+        if last is None or holds_node_resources(last) or (pod := revision_with_listed_sidecars(snapshot, task)) is None:
             continue
         homes = {each.home.node_id for each in volumes_with_primary(snapshot, pod.spec.task, pod.spec.name, task.slot)}
         for node_id in homes - {"", last.node_id}:

@@ -16,9 +16,9 @@ from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
 
-from orchestrator.core.queries.volumes import mount_pins_tasks, volume_named
+from orchestrator.core.queries.volumes import mount_pins_tasks, stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.members import cluster_members_of, quorum_using
+from orchestrator.core.volumes.members import cluster_members_of, quorum_writing_to
 from orchestrator.core.volumes.primary_nodes import other_volumes_in_copy_set, slots_with_own_volumes, volume_report_of
 
 
@@ -28,7 +28,7 @@ def _local_data_mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, 
         for mount in () if service.removing else volume_mounts(service.spec.task):
             for slot in slots_with_own_volumes(snapshot, service):
                 name = in_slot(mount.source, service.spec.name, slot)
-                if "{{" not in name and mount_pins_tasks(snapshot, mount, volume_named(snapshot, name)):
+                if "{{" not in name and mount_pins_tasks(snapshot, mount, stored_volume_or_placeholder(snapshot, name)):
                     yield service, slot, name, mount
 
 
@@ -63,7 +63,7 @@ def volumes_promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume
     it loses the managers, so the operator need not confirm that the node is off. Volumes without a lease need that
     confirmation, so they are then left out too."""
     node = snapshot.nodes.get(volume.home.node_id)
-    others = [each for each in other_volumes_in_copy_set(snapshot, volume) if not quorum_using(snapshot, each)]
+    others = [each for each in other_volumes_in_copy_set(snapshot, volume) if not quorum_writing_to(snapshot, each)]
     return [each for each in others if volume_report_of(node, each).leased or not volume_report_of(node, volume).leased]
 
 
@@ -91,7 +91,7 @@ def volumes_with_later_writes(snapshot: Snapshot, name: str, rewind: Rewind) -> 
     }
     ahead = {}
     for other in sorted(written.intersection(_related_volumes(snapshot).get(name, ())) - {name}) if to else ():
-        volume, until = volume_named(snapshot, other), seconds_of(rewind.at)
+        volume, until = stored_volume_or_placeholder(snapshot, other), seconds_of(rewind.at)
         if seconds_of(volume.rewind.at) > to:
             until = min(until, seconds_of(volume.rewind.to))
         if (node := snapshot.nodes.get(volume.home.node_id)) and node.status.state == NODE_STATE_DOWN:

@@ -115,7 +115,7 @@ class _ServiceVolumes:
             holder = anonymous.task_holding_data(tasks) if service.removing else None
             for task in sorted(tasks, key=lambda each: each is holder):
                 # A task that was only prepared does not make its volumes newer.
-                index = _last_write_order(task, tasks) if anonymous.has_used_volumes(task) else 0
+                index = _last_write_order(task, tasks) if anonymous.may_have_written_to_volumes(task) else 0
                 for volume in _volumes_left_by(task):
                     if not index and volume.name in last:
                         continue

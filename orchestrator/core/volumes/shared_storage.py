@@ -23,9 +23,9 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.node_filters import all_node_requirements
-from orchestrator.core.queries.pods import pod_revision_of, sidecar_task, sidecars_of
+from orchestrator.core.queries.pods import revision_with_listed_sidecars, sidecar_task, sidecars_of
 from orchestrator.core.queries.singletons import may_hold_lease
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
@@ -39,7 +39,7 @@ _IN_MEMORY = ("tmpfs", "ramfs")
 def mounts_of_shared_storage(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mount]:
     """The writable mounts of volumes whose data a task on another node would find."""
     for mount in volume_mounts(spec):
-        specs = mount.volume.spec, volume_named(snapshot, mount.source).spec
+        specs = mount.volume.spec, stored_volume_or_placeholder(snapshot, mount.source).spec
         is_local = is_directory(*specs) or any(each.options.get("type") in _IN_MEMORY for each in specs)
         if not (mount.read_only or _is_per_node_or_task(mount) or is_local) and holds_data(mount, *specs):
             yield mount
@@ -68,7 +68,7 @@ def has_several_allowed_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpe
     return any(islice(nodes_meeting_constraints(snapshot, service_id, spec), 1, None))
 
 
-def _may_still_write(snapshot: Snapshot, task: Task) -> bool:
+def _may_still_write_on_silent_node(snapshot: Snapshot, task: Task) -> bool:
     """Whether the task may still write to shared storage, because its node does not answer and no lease stops it.
 
     False if a successor has run with that storage already, because waiting would then protect nothing."""
@@ -83,7 +83,7 @@ def _may_still_write(snapshot: Snapshot, task: Task) -> bool:
 
 def blocks_next_task(snapshot: Snapshot, task: Task) -> bool:
     """Whether the task may still write to storage that the next task of its slot needs."""
-    if not _may_still_write(snapshot, task):
+    if not _may_still_write_on_silent_node(snapshot, task):
         return False
     wanted = list(filter(is_wanted, _later_tasks_of_slot(snapshot, task)))
     return not wanted or _may_share_storage(snapshot, task, wanted[-1])
@@ -94,7 +94,7 @@ def _later_tasks_of_slot(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 
 
 def _may_share_storage(snapshot: Snapshot, old: Task, new: Task) -> bool:
-    pod = pod_revision_of(snapshot, new)
+    pod = revision_with_listed_sidecars(snapshot, new)
     return pod is None or bool(_common_storage(snapshot, old, new, pod.spec.task))
 
 
@@ -125,17 +125,17 @@ def _earlier_writers(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 
     These are tasks of the same slot. Before the slot's first start, the tasks of removed services are included too."""
     slot = tasks_of_slot(snapshot, task)
-    yield from (old for old in slot if _may_still_write(snapshot, old))
+    yield from (old for old in slot if _may_still_write_on_silent_node(snapshot, old))
     for service_id in () if any(map(has_run, slot)) else sorted(snapshot.tasks.service_ids()):
         service = snapshot.services.get(service_id)
         if service is None or service.removing:
             removed = sorted(snapshot.tasks.of_service(service_id), key=lambda old: old.id)
-            yield from (old for old in removed if may_hold_lease(old) or _may_still_write(snapshot, old))
+            yield from (old for old in removed if may_hold_lease(old) or _may_still_write_on_silent_node(snapshot, old))
 
 
 def shared_storage_of(snapshot: Snapshot, task: Task) -> set[str]:
     """The shared volumes and the network directories that the task or its sidecars write to."""
-    revision = pod_revision_of(snapshot, task)
+    revision = revision_with_listed_sidecars(snapshot, task)
     mounts = () if revision is None else mounts_of_shared_storage(snapshot, revision.spec.task)
     sidecars = (sidecar_task(snapshot, each.id, task) for each in sidecars_of(snapshot, task.service_id))
     writers = (*tasks_of_slot(snapshot, task), *filter(None, sidecars))  # the task itself may not have reported yet

@@ -11,7 +11,7 @@ from swarm.specs.storage.volumes import binds, has_primary, is_single_writer, pl
 from swarm.specs.storage.writers import written_volumes
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.validation.services import check_sole_writer, starts_first, why_two_writers
@@ -23,7 +23,7 @@ def check_no_second_writer(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
     A command of `service run` conflicts only with services that have tasks now."""
     is_one_off = spec.task.HasField("one_off")
     for mount in _writable_mounts(spec):
-        declared = volume_named(snapshot, mount.source).spec
+        declared = stored_volume_or_placeholder(snapshot, mount.source).spec
         if not (
             is_single_writer(declared, mount.volume.spec) or snapshot.services.declares_single_writer(mount.source)
         ):
@@ -36,7 +36,7 @@ def check_no_second_writer(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
         check_sole_writer(spec, mount, declared, others)
 
 
-def check_single_writer_label(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
+def check_labelled_volume_has_one_writer(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
     """Raises FailedPrecondition if a volume that allows a single writer has several already."""
     if not is_single_writer(volume):
         return
@@ -82,7 +82,7 @@ def new_second_writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, befo
 
 def _second_writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
     for mount in _writable_mounts(spec):
-        volume = volume_named(snapshot, mount.source)
+        volume = stored_volume_or_placeholder(snapshot, mount.source)
         plugin = plugin_of(mount.volume.spec) or plugin_of(volume.spec)
         if not (plugin or binds(mount.volume.spec, volume.spec)) or not (
             why := why_two_writers(spec, mount, volume.spec)

@@ -15,7 +15,7 @@ from swarm.specs.storage.writers import writable_paths
 from swarm.specs.templates import expanded, in_slot, values_of
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Node, Service, SlotData, Task
 
-from orchestrator.core.queries.pods import pod_revision_of
+from orchestrator.core.queries.pods import revision_with_listed_sidecars
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import has_run
 from orchestrator.core.store.task_table import SlotKey, slot_key
@@ -83,7 +83,7 @@ def entry_to_start_empty(entry: SlotData, node_id: str = "") -> SlotData:
 
 def _data_left_by(snapshot: Snapshot, task: Task) -> Iterator[SlotData]:
     """The data that a task has left on its node."""
-    node, pod = snapshot.nodes.get(task.node_id), pod_revision_of(snapshot, task)
+    node, pod = snapshot.nodes.get(task.node_id), revision_with_listed_sidecars(snapshot, task)
     if node is None or pod is None:
         return
 
@@ -104,11 +104,13 @@ def _with_rejoined_node(snapshot: Snapshot, entry: SlotData) -> SlotData:
     """A copy of the entry. If its node was removed and that host has joined again, the copy has the new node's id."""
     current = deepcopy(entry)
     if entry.hostname:
-        current.node_id = next((each.id for each in snapshot.nodes if _is_host_of(each, entry)), entry.node_id)
+        current.node_id = next(
+            (each.id for each in snapshot.nodes if _is_host_with_slot_data(each, entry)), entry.node_id
+        )
     return current
 
 
-def _is_host_of(node: Node, entry: SlotData) -> bool:
+def _is_host_with_slot_data(node: Node, entry: SlotData) -> bool:
     """Whether the node is the host that has the slot's data.
 
     A new host may have the old one's name. So for a volume, the node must also report its files. For a directory, the

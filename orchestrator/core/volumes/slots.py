@@ -37,10 +37,10 @@ from orchestrator.core.queries.replica_volumes import VolumeSharing, volume_shar
 from orchestrator.core.queries.volumes import declaration_of, mount_pins_tasks
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
-from orchestrator.core.volumes.contents import conflict_on, nodes_reporting_volume, untrusted_node_ids
+from orchestrator.core.volumes.contents import contents_conflict_on_node, nodes_reporting_volume, untrusted_node_ids
 from orchestrator.core.volumes.directories import directories_pinning_task
 from orchestrator.core.volumes.slot_data import data_of_slot, tasks_of_slot
-from orchestrator.core.volumes.writers import volume_names
+from orchestrator.core.volumes.writers import mounted_volume_names_of_slot
 
 
 class SlotNode(NamedTuple):
@@ -134,7 +134,7 @@ def _node_with_unclaimed_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, 
     if place >= len(holders):
         return None
     constraints, ignored = requirements_of_spec(spec).constraints, untrusted_node_ids(snapshot, name)
-    outdated = {node.id for node in holders if conflict_on(snapshot, name, node)}
+    outdated = {node.id for node in holders if contents_conflict_on_node(snapshot, name, node)}
 
     def rank(node: Node) -> tuple[bool, bool, bool, bool, bool, int, str]:
         used = next(used for used in node.description.used_volumes if used.name == name)
@@ -155,7 +155,7 @@ def _node_with_unclaimed_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, 
     is_exclusive = (
         service is not None and has_siblings and volume_sharing_of(snapshot, service) is VolumeSharing.EXCLUSIVE
     )
-    others = sorted(ranked, key=lambda node: has_no_files(snapshot, node, name)) if is_exclusive else ()
+    others = sorted(ranked, key=lambda node: is_volume_empty_on_node(snapshot, node, name)) if is_exclusive else ()
     free = (node for node in (ranked[place], *others) if not is_used_by_other_slot(snapshot, task, source, node.id))
     return next((SlotNode(node.id, name) for node in free), None)
 
@@ -184,10 +184,12 @@ def slot_has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, slot_node: 
         return True
     known = [each for each in volume_locations_of_slot(snapshot, task, spec) if each.node_id == node.id]
     names = {slot_node.volume, *(each.name for each in known)}
-    return not all(each.task_id for each in known) or not all(has_no_files(snapshot, node, name) for name in names)
+    return not all(each.task_id for each in known) or not all(
+        is_volume_empty_on_node(snapshot, node, name) for name in names
+    )
 
 
-def has_no_files(snapshot: Snapshot, node: Node, name: str) -> bool:
+def is_volume_empty_on_node(snapshot: Snapshot, node: Node, name: str) -> bool:
     """Whether the node reports the volume as empty, and no task may have written to it since."""
     used = next((each for each in node.description.used_volumes if each.name == name), None)
     if used is None or not used.empty:
@@ -210,7 +212,9 @@ def _may_have_been_written_since(snapshot: Snapshot, node: Node, name: str, sinc
         is_active = task.status.state >= TASK_STATE_ASSIGNED and not is_confirmed_stopped(task)
         may_have_written = is_active or seconds_of(task.status.running_since) > since
         revision = snapshot.revisions.get(task.revision_id) if may_have_written else None
-        if revision is not None and name in volume_names(revision.spec.task, task.service_name, task.slot):
+        if revision is not None and name in mounted_volume_names_of_slot(
+            revision.spec.task, task.service_name, task.slot
+        ):
             return True
     return False
 

@@ -30,7 +30,7 @@ from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.primary_nodes import services_that_may_use, services_using_volume, volumes_with_primary
 from orchestrator.core.volumes.slot_data import placeholder_task, slot_numbers, tasks_of_slot
 from orchestrator.core.volumes.slots import find_slot_node, local_volume_names, volume_locations_of_slot
-from orchestrator.core.volumes.writers import volume_names
+from orchestrator.core.volumes.writers import mounted_volume_names_of_slot
 
 _STRANDED_ON: WeakKeyDictionary[Snapshot, dict[str, set[str]]] = WeakKeyDictionary()
 
@@ -139,7 +139,8 @@ def do_all_tasks_share_files(snapshot: Snapshot, volume: Volume) -> bool:
     if "{{" in volume.spec.name or any(mode_name(each).startswith("global") for each in users):
         return False
     is_spread = any(
-        asks_to_spread(each) and volume.spec.name in volume_names(each.task, each.name, 0) for each in users
+        asks_to_spread(each) and volume.spec.name in mounted_volume_names_of_slot(each.task, each.name, 0)
+        for each in users
     )
     nodes = {each.data.node_id for each in slot_locations_of_volume(snapshot, volume.spec.name)}
     return not is_spread and len(nodes) <= 1

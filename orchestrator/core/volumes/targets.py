@@ -8,7 +8,7 @@ from swarm.v1.types_pb2 import AVAILABILITY_PAUSE, Node, Service, Volume
 from orchestrator.core.queries.node_filters import NodeRequirements
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
-from orchestrator.core.volumes.copies import can_receive_volume, can_run_tasks, requirements_for_copy_node
+from orchestrator.core.volumes.copies import can_receive_volume, meets_task_requirements, requirements_for_copy_node
 from orchestrator.core.volumes.groups import MoveGroup, has_unrelated_files
 from orchestrator.core.volumes.primary_nodes import volumes_needed_together
 from orchestrator.core.volumes.room import FreeResources, SlotRequirements, requirements_of_slots
@@ -68,7 +68,7 @@ class MoveTargets:
         Free resources are not checked."""
         is_open = node.spec.availability != AVAILABILITY_PAUSE and not node.description.shutting_down
         if node.id == self._group.node.id or not (
-            is_open and can_receive_volume(node) and can_run_tasks(node, self._demands)
+            is_open and can_receive_volume(node) and meets_task_requirements(node, self._demands)
         ):
             return False
         return not any(self._has_max_replicas(service, node.id) for service in self._group.services)

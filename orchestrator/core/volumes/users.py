@@ -19,8 +19,8 @@ from orchestrator.core.volumes.directories import directories_pinning_service
 from orchestrator.core.volumes.slots import (
     SlotNode,
     find_slot_node,
-    has_no_files,
     is_used_by_other_slot,
+    is_volume_empty_on_node,
     volume_locations_of_slot,
 )
 
@@ -182,7 +182,7 @@ class VolumeSlotIndex:
         holders = {
             node.id
             for node in nodes_reporting_volume(self._snapshot, name)
-            if not has_no_files(self._snapshot, node, name)
+            if not is_volume_empty_on_node(self._snapshot, node, name)
         }
         bound = {each.data.node_id for each in directories_pinning_service(self._snapshot, service)}
         free = [

@@ -27,27 +27,27 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.advice import node_reference
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.anonymous import InheritedVolume, volume_awaited_until
 from orchestrator.core.volumes.contents import (
     ContentsConflict,
-    conflict_on,
+    contents_conflict_on_node,
     has_unknown_backups,
     known_contents,
 )
 from orchestrator.core.volumes.directories import directories_pinning_task
 from orchestrator.core.volumes.locations import DataLocation
-from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.members import quorum_writing_to
 from orchestrator.core.volumes.primary_nodes import (
     MISSING,
-    copies_of,
+    complete_copies_of,
     describe_lost_primary,
     is_missing_on_primary,
     is_primary_lost,
-    must_stop_service,
+    must_service_stop_for_move_or_failover,
     volumes_with_primary,
 )
 from orchestrator.core.volumes.slots import local_volume_names, volume_locations_of_slot
@@ -116,8 +116,8 @@ def _status_for_unusable_primary(snapshot: Snapshot, volume: Volume, why: str) -
     if node is not None and node.status.state == NODE_STATE_READY and home.next_node_id:
         return _status_for_moving_volume(snapshot, volume)
     where = home.removed.hostname or snapshot.nodes.name_of(home.node_id)
-    fails_over = volume.spec.copies.HasField("failover") and copies_of(snapshot, volume) and not home.conflict
-    continues = home.promoted_node_id or (fails_over and not quorum_using(snapshot, volume))
+    fails_over = volume.spec.copies.HasField("failover") and complete_copies_of(snapshot, volume) and not home.conflict
+    continues = home.promoted_node_id or (fails_over and not quorum_writing_to(snapshot, volume))
     cause = Remedy.CAUSE_REMOVED_NODE if node is None and not continues else Remedy.CAUSE_UNSPECIFIED
     problem = f"its volume {volume.spec.name} is on {where}, which {why}"
     return status_for_unavailable_data(Remedy.KIND_NODE_UNUSABLE, _location_on_primary(volume), problem, cause)
@@ -164,7 +164,7 @@ def why_waits_for_missing_files(snapshot: Snapshot, task: Task, spec: TaskSpec, 
 
 def status_for_conflict(snapshot: Snapshot, name: str, conflict: ContentsConflict) -> Waiting:
     """The status of a task that must wait, because newer or diverged files of its volume exist elsewhere."""
-    volume = volume_named(snapshot, name)
+    volume = stored_volume_or_placeholder(snapshot, name)
     may_end = conflict.may_be_late_report or volume.home.promoted_node_id
     cause = Remedy.CAUSE_UNSPECIFIED if may_end else Remedy.CAUSE_CHOICE
     return status_for_unavailable_data(
@@ -215,7 +215,7 @@ def why_cannot_start_on_primary(snapshot: Snapshot, task: Task, volumes: Sequenc
         message = f"no suitable node: it must run on a node that does not have its volume ({where[0]})"
         return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
-    if moving is not None and must_stop_service(moving.home, task.service_id):
+    if moving is not None and must_service_stop_for_move_or_failover(moving.home, task.service_id):
         return _status_for_moving_volume(snapshot, moving)
     return None
 
@@ -235,7 +235,7 @@ def _status_for_volumes_on_different_nodes(
         reason = f"its volume {lost.spec.name} {describe_lost_primary(snapshot, lost)}"
         return status_for_unavailable_data(Remedy.KIND_NODE_UNUSABLE, _location_on_primary(lost), reason)
     for volume in volumes:
-        if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
+        if conflict := contents_conflict_on_node(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
             return status_for_conflict(snapshot, volume.spec.name, conflict)
     if moving := next((volume for volume in volumes if volume.home.next_node_id), None):
         return _status_for_moving_volume(snapshot, moving)

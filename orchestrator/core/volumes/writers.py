@@ -21,14 +21,14 @@ from orchestrator.core.store.states import is_confirmed_stopped, is_wanted
 from orchestrator.core.store.task_table import slot_key
 
 
-def volume_names(task: TaskSpec, service: str, slot: int) -> set[str]:
+def mounted_volume_names_of_slot(task: TaskSpec, service: str, slot: int) -> set[str]:
     """The names of the volumes that a task of this service and slot mounts, whether they are local or not."""
     return {in_slot(mount.source, service, slot) for mount in volume_mounts(task)}
 
 
 def _volumes_and_host_paths(spec: TaskSpec, task: Task, *, is_database: bool) -> set[str]:
     """The task's named volumes, and the paths that it writes to on its host."""
-    return volume_names(spec, task.service_name, task.slot) | written_paths(
+    return mounted_volume_names_of_slot(spec, task.service_name, task.slot) | written_paths(
         ServiceSpec(task=spec), is_database=is_database
     )
 

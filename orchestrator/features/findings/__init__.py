@@ -32,7 +32,7 @@ from orchestrator.features.findings.cluster.swarm import swarm_findings
 from orchestrator.features.findings.finding import STEP, Observed, most_urgent_first
 from orchestrator.features.findings.network.encryption import encryption_findings
 from orchestrator.features.findings.network.paths import blocked_path_findings, reported_blocked_paths
-from orchestrator.features.findings.network.subnets import subnet_findings
+from orchestrator.features.findings.network.subnets import overlapping_subnet_findings
 from orchestrator.features.findings.routes.floating import floating_address_findings
 from orchestrator.features.findings.routes.proxies import dns_record_findings, proxy_findings
 from orchestrator.features.findings.routes.sites import route_certificate_findings
@@ -132,7 +132,7 @@ def _checks_by_subject(
         "limits of teams": lambda: team_limit_findings(snapshot),
         "limits": lambda: limit_findings(snapshot, now),
         "the clean-up": lambda: delayed_cleanup_findings(snapshot),
-        "subnets": lambda: subnet_findings(snapshot),
+        "subnets": lambda: overlapping_subnet_findings(snapshot),
         "unfinished deployments": lambda: unfinished_restore_or_deploy_findings(snapshot),
         "the swarm's settings": lambda: swarm_findings(snapshot, observed, now),
     }

@@ -56,7 +56,7 @@ def causes_if_down_or_full(node: Node | None) -> Causes:
     return causes_if_down(node)
 
 
-def causes_of_all(parts: Iterable[Causes]) -> Causes:
+def causes_if_all_parts_explained(parts: Iterable[Causes]) -> Causes:
     """Joins the causes of a finding's parts, such as one part for each missing task. Empty if any part has no known cause."""
     found: list[FindingKey] = []
     for causes in parts:

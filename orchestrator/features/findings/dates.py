@@ -29,7 +29,7 @@ class FindingDates:
         self._dates = {} if file is None else _read_dates(file)
         self._written = dict(self._dates)
 
-    def fill_in(self, findings: Iterable[Finding], now: float) -> None:
+    def fill_in_missing_dates(self, findings: Iterable[Finding], now: float) -> None:
         """Sets `since` in the findings that lack it, to the time at which this manager first saw them.
 
         A crash loop keeps its first date, even when its first tasks are removed from the task history."""

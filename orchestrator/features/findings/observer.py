@@ -22,7 +22,7 @@ from orchestrator.core.consensus import Consensus, Member
 from orchestrator.core.queries.standby import may_belong_to_original_swarm
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.faults import STRICT, Faults
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.managers import unreachable_voter_ids
 from orchestrator.features.findings.cluster.nodes import count_recent_node_failures, times_of_recent_node_failures
@@ -127,10 +127,10 @@ class Observer:
                     recent = await read(self._store.snapshot(), RECENT_WINDOW)
                 before, now = self._failing, self._clock.wall()
                 decide = partial(failing_services, traffic=traffic, recent=recent, before=before, now=now)
-                self._failing = await run_scan(self._store.snapshot(), decide)
+                self._failing = await run_scan_in_thread_if_large(self._store.snapshot(), decide)
             await sleep_about(TRAFFIC_INTERVAL)
 
-    async def watch_start(self, are_node_states_current: Callable[[], bool]) -> None:
+    async def watch_for_first_node_reports(self, are_node_states_current: Callable[[], bool]) -> None:
         """Keeps `Observed.has_just_started` true until the nodes have reported what happened while no manager ran.
 
         This runs only once, at the manager's start, because a later change of the leader misses no reports."""
@@ -141,7 +141,7 @@ class Observer:
             await asyncio.sleep(FIRST_REPORTS)
         self._has_just_started = False
 
-    async def watch_findings(self) -> None:
+    async def update_dates_periodically(self) -> None:
         """Computes the findings periodically, so that their dates are right even if no user asks for the status."""
         _, watch = self._store.watch()
         with watch:
@@ -163,7 +163,7 @@ class Observer:
         if is_informed:
             self.dates.keep_only(found)
 
-    async def watch_managers(self) -> None:
+    async def watch_manager_reachability(self) -> None:
         """Notes when each manager was last reachable. Without a quorum, the store cannot record that."""
         while True:
             now, before = self._clock.wall(), self._reached_at
@@ -194,7 +194,7 @@ class Observer:
         if leadership.leader_id and not leadership.is_leader:
             return {}
         lost = unreachable_voter_ids(self._consensus.status())
-        nodes = filter(None, map(snapshot.nodes.get, {*snapshot.nodes.ids_in(NODE_STATE_DOWN), *lost}))
+        nodes = filter(None, map(snapshot.nodes.get, {*snapshot.nodes.ids_in_state(NODE_STATE_DOWN), *lost}))
         silent = (
             node
             for node in nodes
@@ -206,6 +206,8 @@ class Observer:
     async def findings(self) -> list[Finding]:
         """Computes the current findings with their dates, the most urgent first."""
         now = self._clock.wall()
-        found = await run_scan(self._store.snapshot(), partial(all_findings, observed=self.observed(), now=now))
-        self.dates.fill_in(found, now)
+        found = await run_scan_in_thread_if_large(
+            self._store.snapshot(), partial(all_findings, observed=self.observed(), now=now)
+        )
+        self.dates.fill_in_missing_dates(found, now)
         return found

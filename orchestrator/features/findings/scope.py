@@ -12,7 +12,7 @@ from swarm.v1.types_pb2 import Service
 from orchestrator.core.images import catalog
 from orchestrator.core.queries.lookup import find_service
 from orchestrator.core.queries.stacks import services_of, stack_by_prefix, stack_names
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
 from orchestrator.core.volumes.primary_nodes import services_using_volume
@@ -75,7 +75,7 @@ def findings_in_scope(
             case "volume":
                 return any(
                     each.spec.name in names
-                    for each in services_using_volume(snapshot, volume_named(snapshot, found.name))
+                    for each in services_using_volume(snapshot, stored_volume_or_placeholder(snapshot, found.name))
                 )
         return (found.type, found.name) in subjects
 

@@ -10,7 +10,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
-from orchestrator.core.queries.floating import floating_address_election, why_cannot_hold_floating_address
+from orchestrator.core.queries.floating import floating_address_election_settings, why_cannot_hold_floating_address
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.features.findings.routes.proxies import command_to_choose_proxies
 from orchestrator.features.forecast.simulation import Simulation
@@ -37,7 +37,7 @@ def _proxy_outcome(simulation: Simulation) -> tuple[str, str, str]:
     """Whether visitors still reach a proxy: the outcome, the reason and the advice."""
     lost = [node for node in proxy_nodes(simulation.before) if simulation.is_lost(node.id)]
     left = [node for node in proxy_nodes(simulation.after) if node.status.state != types.NODE_STATE_DOWN]
-    floats = floating_address_election(simulation.before) is not None
+    floats = floating_address_election_settings(simulation.before) is not None
     if not left or (floats and all(map(why_cannot_hold_floating_address, left))):
         return (
             NEEDS_PERSON,

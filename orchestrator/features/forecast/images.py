@@ -10,16 +10,21 @@ from swarm.rules.forecast_outcomes import NEEDS_PERSON, UNKNOWN
 from swarm.v1.overview_pb2 import Effect
 from swarm.v1.types_pb2 import Node, Service
 
-from orchestrator.core.images.catalog import images_only_on
+from orchestrator.core.images.catalog import images_losing_last_copy_without
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.failover_images import images_of, volumes_whose_failover_moves
+from orchestrator.core.volumes.failover_images import images_of_next_tasks, volumes_whose_failover_moves
 from orchestrator.features.forecast.simulation import Simulation
 
 
 def image_effects(simulation: Simulation) -> Iterator[Effect]:
     """Yields an effect for each named image that only the lost nodes keep."""
     for name in sorted(
-        {name for name, _ in images_only_on(simulation.before, set(filter(simulation.is_lost, simulation.node_ids)))}
+        {
+            name
+            for name, _ in images_losing_last_copy_without(
+                simulation.before, set(filter(simulation.is_lost, simulation.node_ids))
+            )
+        }
     ):
         advice = "keep the sources to build it again, or push it to a registry"
         yield Effect(type="image", name=name, outcome=NEEDS_PERSON, reason="no other node keeps it", advice=advice)
@@ -30,7 +35,9 @@ def failed_pull_effects(simulation: Simulation, services: Sequence[Service]) -> 
     effects: dict[str, Effect] = {}
     for service in services:
         for node in _nodes_taking_over_volumes(simulation, service):
-            needed = {(service.id, image.name, image.digest) for image in images_of(simulation.before, service)}
+            needed = {
+                (service.id, image.name, image.digest) for image in images_of_next_tasks(simulation.before, service)
+            }
             for failure in node.description.failed_fetches:
                 if (failure.service_id, failure.name, failure.digest) in needed:
                     effects[failure.name] = Effect(

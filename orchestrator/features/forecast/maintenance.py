@@ -28,7 +28,7 @@ from orchestrator.core.store.states import is_ended, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.copies import can_receive_volume
 from orchestrator.core.volumes.node_data import data_of_node
-from orchestrator.core.volumes.primary_nodes import copies_of, is_primary_lost, volume_report_of
+from orchestrator.core.volumes.primary_nodes import complete_copies_of, is_primary_lost, volume_report_of
 from orchestrator.core.volumes.refusals import why_node_cannot_be_replaced
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.cluster.managers import unreachable_voter_ids, voters
@@ -41,10 +41,10 @@ def maintenance_status_of(snapshot: Snapshot, node: types.Node, consensus: Conse
     """The tasks and copies that the swarm lacks, and the reasons why the node must not stop yet.
 
     `now` is the wall-clock time."""
-    copies, images = list(_missing_volume_copies(snapshot, node)), list(_missing_image_copies(snapshot, node))
+    copies, images = list(_volume_copy_shortages(snapshot, node)), list(_image_copy_shortages(snapshot, node))
     last_ones = [each.problem for each in (*copies, *images) if each.involves_node]
     return Maintenance(
-        shortages=[*_missing_tasks(snapshot, node), *copies, *images],
+        shortages=[*_task_shortages(snapshot, node), *copies, *images],
         holds=[*_reasons_not_to_stop(snapshot, node, consensus, now), *last_ones],
         remains=[*_describe_tasks_and_data_left(snapshot, node, now), *last_ones],
         is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
@@ -74,7 +74,7 @@ def _tasks_with_long_grace_period(snapshot: Snapshot, node: types.Node, now: flo
         )
 
 
-def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+def _task_shortages(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
     counts, here = TaskCounter(snapshot), {task.service_id for task in snapshot.tasks.on_node(node.id)}
     for service in sorted(snapshot.services, key=lambda each: each.spec.name):
         ready, required = counts.of(service).healthy, counts.of(service).expected
@@ -85,13 +85,13 @@ def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
             yield Shortage(id=service.id, missing=missing, problem=problem, involves_node=service.id in here)
 
 
-def _missing_volume_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+def _volume_copy_shortages(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
     others = sum(map(can_receive_volume, snapshot.nodes)) - 1
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda each: each.spec.name):
         home, wanted = volume.home, min(volume.spec.copies.count, others)
         current = sum(
             can_receive_volume(copy.node) and copy.held.generation == home.generation
-            for copy in copies_of(snapshot, volume)
+            for copy in complete_copies_of(snapshot, volume)
         )
         if not home.node_id or wanted < 1:
             continue
@@ -111,12 +111,12 @@ def _missing_volume_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Sho
         )
 
 
-def _missing_image_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+def _image_copy_shortages(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
     for image in sorted(catalog.table(snapshot), key=lambda each: each.id):
         for variant in image.variants:
             can_return = any(each.confirmed and each.node_id in snapshot.nodes for each in variant.holders)
             if can_return and (missing := missing_holder_count(snapshot, image, variant)):
-                name = catalog.name_in_use(snapshot, image) or min(
+                name = catalog.name_used_by_revision_or_release(snapshot, image) or min(
                     (each.name for each in image.names), default=image.id
                 )
                 yield Shortage(

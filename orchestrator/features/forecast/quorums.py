@@ -24,7 +24,7 @@ _DECLARE = (
 )
 
 
-def set_member_outcome(simulation: Simulation, quorum: Quorum, effect: Effect, volumes: list[Effect]) -> None:
+def set_quorum_member_outcome(simulation: Simulation, quorum: Quorum, effect: Effect, volumes: list[Effect]) -> None:
     """Sets the outcome in `effect` for a service that is a member of a quorum.
 
     `volumes` has the effects on its lost volumes. The list is cleared if a majority still has their data."""

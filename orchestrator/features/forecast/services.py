@@ -21,10 +21,10 @@ from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.queries.node_filters import all_node_requirements
 from orchestrator.core.services.update_defaults import client_ports_of_service, clients_of
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.copies import can_run_tasks
+from orchestrator.core.volumes.copies import meets_task_requirements
 from orchestrator.core.volumes.members import cluster_members_of
 from orchestrator.core.volumes.node_data import NodeData
-from orchestrator.features.forecast.quorums import adjust_member_volume_effects, set_member_outcome
+from orchestrator.features.forecast.quorums import adjust_member_volume_effects, set_quorum_member_outcome
 from orchestrator.features.forecast.simulation import Simulation, missing_image
 from orchestrator.features.forecast.volumes import MORE_MANAGERS, data_effects
 
@@ -49,12 +49,12 @@ def service_effects(
             )
             adjust_member_volume_effects(peers, lost, others_stay=any(stay), is_declared=bool(quorum))
         if quorum and service.spec in peers and not is_idle and simulation.is_complete:
-            set_member_outcome(simulation, quorum, effect, lost)
+            set_quorum_member_outcome(simulation, quorum, effect, lost)
         elif not is_idle:
             _set_service_outcome(simulation, service, effect, lost, after.problem(service))
         for volume in lost:
             volumes.setdefault(volume.name, volume)
-    _propagate_to_clients(simulation.before, services, effects)
+    _propagate_effects_to_clients(simulation.before, services, effects)
     return [*effects.values(), *volumes.values()]
 
 
@@ -69,7 +69,7 @@ def _set_service_outcome(
         return
     if is_job(service.spec):
         demand = all_node_requirements(simulation.after, service.id, service.spec.task)
-        runs = simulation.has_quorum and any(can_run_tasks(node, [demand]) for node in simulation.after.nodes)
+        runs = simulation.has_quorum and any(meets_task_requirements(node, [demand]) for node in simulation.after.nodes)
         runs = runs and not missing_image(simulation.after, service.spec.task)
     elif not effect.ready_before and not volumes:
         effect.outcome, effect.reason = UNKNOWN, "it has no ready task now"
@@ -129,7 +129,9 @@ def _why_no_ready_task(simulation: Simulation, service: types.Service, problem: 
     return problem or "no other node can run it", swarmctl("service explain {}", service.spec.name)
 
 
-def _propagate_to_clients(snapshot: Snapshot, services: Sequence[types.Service], effects: Mapping[str, Effect]) -> None:
+def _propagate_effects_to_clients(
+    snapshot: Snapshot, services: Sequence[types.Service], effects: Mapping[str, Effect]
+) -> None:
     """Passes the effects on services on to their clients. The loop ends, because effects only get worse."""
     affected = [each for each in services if effects[each.spec.name].outcome != UNAFFECTED]
     dependents: dict[str, list[types.Service]] = {}
@@ -142,7 +144,7 @@ def _propagate_to_clients(snapshot: Snapshot, services: Sequence[types.Service],
         if is_job(needed.spec):
             continue  # running tasks no longer need it
         known = _known_clients(snapshot, dependents, needed)
-        follow = inherit if known else _inherit_possible_effect
+        follow = inherit if known else _worsen_effect_on_possible_client
         for client in known or guesser.possible_clients(needed, effects[needed.spec.name]):
             effect = effects.get(client.spec.name)
             is_active = effect is not None and (effect.ready_before or client.spec.schedule.cron)
@@ -187,7 +189,7 @@ class _ClientGuesser:
         return [(stack, each.network) for each in service.spec.task.networks] if stack else []
 
 
-def _inherit_possible_effect(effect: Effect, cause: Effect) -> bool:
+def _worsen_effect_on_possible_client(effect: Effect, cause: Effect) -> bool:
     """Worsens the effect on a service that may depend on the service of `cause`. Returns whether it changed `effect`.
 
     The new outcome is never worse than that of the cause."""

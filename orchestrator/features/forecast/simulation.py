@@ -167,14 +167,14 @@ class Simulation:
             if is_ended(task) or task.status.state < types.TASK_STATE_ASSIGNED or not _is_up(self.after, task.node_id):
                 continue
             if not is_wanted(task):
-                yield self._change_task_state(task, types.TASK_STATE_SHUTDOWN)
+                yield self._change_to_set_task_state(task, types.TASK_STATE_SHUTDOWN)
             elif task.status.state < task.desired_state:
                 if not missing_image(self.after, self.after.revisions[task.revision_id].spec.task):
-                    yield self._change_task_state(task, task.desired_state)
+                    yield self._change_to_set_task_state(task, task.desired_state)
             elif task.run and task.status.state == types.TASK_STATE_RUNNING:
-                yield self._change_task_state(task, types.TASK_STATE_COMPLETE)
+                yield self._change_to_set_task_state(task, types.TASK_STATE_COMPLETE)
 
-    def _change_task_state(self, task: types.Task, state: types.TaskState.ValueType) -> Change:
+    def _change_to_set_task_state(self, task: types.Task, state: types.TaskState.ValueType) -> Change:
         status = types.TaskStatus(state=state, at=timestamp(self.now))
         if state == types.TASK_STATE_RUNNING or task.status.HasField("running_since"):
             status.running_since.CopyFrom(status.at)
@@ -220,4 +220,4 @@ class Simulation:
             for task in filter(is_serving, self.after.tasks.of_service(service.id)):
                 volumes = volumes_with_primary(self.after, service.spec.task, service.spec.name, task.slot)
                 if task.lease or any(each.spec.copies.HasField("failover") for each in volumes):
-                    yield self._change_task_state(task, types.TASK_STATE_FAILED)
+                    yield self._change_to_set_task_state(task, types.TASK_STATE_FAILED)

@@ -19,14 +19,14 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
 from orchestrator.core.queries.advice import node_reference, origin_of_settings
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.members import cluster_members_of
 from orchestrator.core.volumes.node_data import NodeData, data_of_node
 from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
     best_reachable_copy,
-    copies_of,
+    complete_copies_of,
     has_templated_mounts,
     is_primary_lost,
     max_recent_copy_age,
@@ -74,11 +74,11 @@ def _data_effect(simulation: Simulation, data: NodeData) -> Effect:
 
 
 def _volume_effect(simulation: Simulation, name: str, node_id: str) -> Effect:
-    after, volume = simulation.after, volume_named(simulation.after, name)
+    after, volume = simulation.after, stored_volume_or_placeholder(simulation.after, name)
     effect = Effect(
         type="volume", name=name, outcome=NEEDS_PERSON, advice=_advice_to_enable_failover(simulation, volume)
     )
-    before = volume_named(simulation.before, name)
+    before = stored_volume_or_placeholder(simulation.before, name)
     is_backup_lost = volume.backup.node_id == node_id and left_behind(volume, "another node") is not None
     if volume.home.node_id != node_id and volume.home.contents_at.ToNanoseconds():
         effect.outcome, effect.advice = LOSES_DATA, ""
@@ -87,7 +87,9 @@ def _volume_effect(simulation: Simulation, name: str, node_id: str) -> Effect:
         if ahead := list(volumes_with_later_writes(after, name, volume.rewind)):
             effect.ahead.extend(ahead)
             effect.reason += f", but later writes would remain in {some_of(ahead)}, so their data may not match"
-            effect.advice = _advice_to_fail_over_together(simulation, before, volume_named(simulation.before, ahead[0]))
+            effect.advice = _advice_to_fail_over_together(
+                simulation, before, stored_volume_or_placeholder(simulation.before, ahead[0])
+            )
         effect.reason += _checksum_warning(simulation, volume.home.comparison)
         is_recent = simulation.began - seconds_of(effect.data_since) <= max_recent_copy_age(before)
         effect.is_routine = is_recent and not ahead and not volume.home.comparison.differing
@@ -139,7 +141,11 @@ def _is_being_copied(simulation: Simulation, volume: types.Volume) -> bool:
 
 def _awaits_first_copy(simulation: Simulation, volume: types.Volume) -> bool:
     """Whether the volume will fail over once its first copy is complete, and that copy is not late yet."""
-    if not simulation.has_quorum or not volume.spec.copies.HasField("failover") or copies_of(simulation.before, volume):
+    if (
+        not simulation.has_quorum
+        or not volume.spec.copies.HasField("failover")
+        or complete_copies_of(simulation.before, volume)
+    ):
         return False
     is_new = simulation.began - seconds_of(volume.home.since) <= max_recent_copy_age(volume)
     return is_new and bool(volume.copies) and _is_being_copied(simulation, volume)

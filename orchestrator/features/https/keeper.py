@@ -157,7 +157,7 @@ class CertificateKeeper:
         if not job.chains:
             return None
         changed = copy_of(snapshot.table(kinds.SITE_CERTIFICATE).named(domain)[0])
-        is_allowed = orders.begin_order(snapshot, changed, self.clock.wall())
+        is_allowed = orders.try_to_begin_order(snapshot, changed, self.clock.wall())
         await self.transactions.commit([Update(changed)])
         return job if is_allowed else None
 

@@ -135,7 +135,7 @@ def record_check_result(certificate: SiteCertificate, result: AcmeResult, now: f
         certificate.renew_at.CopyFrom(timestamp(result.renew))
 
 
-def begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: float) -> bool:
+def try_to_begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: float) -> bool:
     """Records a new order in `certificate`. If that would exceed a rate limit, records the delay instead and returns
     False."""
     order = SiteOrder(at=timestamp(now), renewal=_is_renewal(certificate))
@@ -213,7 +213,7 @@ def certificate_in_use(snapshot: Snapshot, domain: str) -> SiteCertificate | Non
     return next((each for each in found if each is not None and each.in_use), None)
 
 
-def renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Change]:
+def changes_to_renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Change]:
     """Returns the changes that make the domain's certificate due for renewal now.
 
     Raises FailedPrecondition, NotFound, and ResourceExhausted while a rate limit applies."""

@@ -30,7 +30,7 @@ from orchestrator.core.queries.lookup import find
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Kind, Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.store.rounds import Rounds
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.teams import caller_in_team, visible_findings
@@ -106,13 +106,15 @@ class Notifier:
             raise FailedPrecondition(str(error)) from error
         if url:
             await self.transactions.update(
-                lambda state: _set_notifications(_webhook_owner(state, team), types.Notifications(url=url))
+                lambda state: _changes_to_set_notifications(_webhook_owner(state, team), types.Notifications(url=url))
             )
         return webhook.redacted_url(chosen)
 
     async def stop(self, team: str = "") -> None:
         """Removes the webhook of the team, or of the swarm if `team` is empty. Raises NotFound."""
-        await self.transactions.update(lambda snapshot: _set_notifications(_webhook_owner(snapshot, team), None))
+        await self.transactions.update(
+            lambda snapshot: _changes_to_set_notifications(_webhook_owner(snapshot, team), None)
+        )
 
     # ---------------------------------------------------------------------------------------------- on the leader
 
@@ -149,7 +151,7 @@ class Notifier:
             seen = partial(
                 visible_findings, findings=findings, caller=caller_in_team(receiver.team), now=self.clock.wall()
             )
-            findings = await run_scan(snapshot, seen)
+            findings = await run_scan_in_thread_if_large(snapshot, seen)
         changes = receiver.debouncer.changes(problems_to_report(findings), receiver.known, self.clock.monotonic())
         if changes.appeared or changes.over:
             try:
@@ -186,7 +188,9 @@ class Notifier:
         def decide(snapshot: Snapshot) -> list[Update]:
             owner = _owners_with_webhooks(snapshot).get(receiver.team)
             return (
-                _set_notifications(owner, wanted) if owner is not None and owner.notifications.url == wanted.url else []
+                _changes_to_set_notifications(owner, wanted)
+                if owner is not None and owner.notifications.url == wanted.url
+                else []
             )
 
         try:
@@ -235,7 +239,7 @@ def _owners_with_webhooks(snapshot: Snapshot) -> dict[str, Owner]:
     return {name: owner for name, owner in owners.items() if owner.notifications.url}
 
 
-def _set_notifications(owner: Owner, notifications: types.Notifications | None) -> list[Update]:
+def _changes_to_set_notifications(owner: Owner, notifications: types.Notifications | None) -> list[Update]:
     changed = copy_of(owner)
     changed.ClearField("notifications")
     if notifications is not None:

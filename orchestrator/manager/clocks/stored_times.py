@@ -19,7 +19,7 @@ from swarm.basics.errors import Conflict
 
 from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.store.objects import StoreObject
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.store.transactions import MAX_CONFLICTS
 
 log = logging.getLogger(__name__)
@@ -89,7 +89,7 @@ def _fields(message: Descriptor) -> list[tuple[str, str]]:
 async def correct_times(store: Store, transactions: Transactions, clock: Clock) -> None:
     """Runs once when the leader's work begins. Raises what `Transactions.commit` raises."""
     for _ in range(MAX_CONFLICTS):
-        if not (changes := await run_scan(store.snapshot(), partial(corrections, now=clock.wall()))):
+        if not (changes := await run_scan_in_thread_if_large(store.snapshot(), partial(corrections, now=clock.wall()))):
             return
         try:
             await transactions.commit_in_parts(changes)

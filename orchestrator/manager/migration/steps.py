@@ -10,7 +10,7 @@ from swarm.rules.feature_levels import SUPPORTED, cleanup_begins_at, delays_clea
 
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.store import Store, Transactions, kinds
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.manager.migration.requests import migrate_requests, stack_names
 from orchestrator.manager.migration.roles import migrate_roles
 from orchestrator.manager.migration.settings import begin_cleanup, migrate_cluster
@@ -43,8 +43,10 @@ class Migration:
             return
         self._has_run = False  # a leader of the previous release may have written since the last run
         await self.transactions.update(partial(migrate_cluster, now=self.clock.wall()))
-        await self.transactions.commit_in_parts(await run_scan(self.store.snapshot(), migrate_statuses))
-        await self.transactions.commit_in_parts(await run_scan(self.store.snapshot(), migrate_roles))
+        await self.transactions.commit_in_parts(
+            await run_scan_in_thread_if_large(self.store.snapshot(), migrate_statuses)
+        )
+        await self.transactions.commit_in_parts(await run_scan_in_thread_if_large(self.store.snapshot(), migrate_roles))
         for name in stack_names(self.store.snapshot()):
             await self.transactions.update(partial(migrate_requests, name=name, now=self.clock.wall(), ids=self.ids))
         self._has_run = True

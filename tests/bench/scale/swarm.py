@@ -151,7 +151,7 @@ class Swarm:
                 availability=availability,
             )
             changes.append(Create(node))
-            chain = authority.issue_node(keys.csr_pem, node.id, role, now=time.time())
+            chain = authority.issue_node_certificate(keys.csr_pem, node.id, role, now=time.time())
             return node, TlsMaterial(keys.key_pem, chain, authority.certificate_pem)
 
         for manager in self.managers[1:]:

@@ -14,7 +14,7 @@ from swarm.specs.https.proxies import ADDRESS_LABEL
 from swarm.v1.acme_pb2 import AcmeJob, AcmeResult, Issued
 
 from orchestrator.core.identity.authority import CA_VALIDITY, DAY, RootAuthority
-from orchestrator.core.identity.rotation import RotationKeeper, is_rotating
+from orchestrator.core.identity.rotation import RotationFinisher, is_rotating
 from orchestrator.features.https import internal_ca
 from orchestrator.features.https.client import authority, checks, dns_provider, jobs, lookups
 from orchestrator.features.https.client.problems import DomainProblem
@@ -207,7 +207,9 @@ def test_the_ca_is_rotated(terminal: CommandLine, finding: str) -> None:
     world = terminal.world
     change(world, world.snapshot.cluster, ca=RootAuthority.create("c", world.now - CA_VALIDITY + 30 * DAY).state())
     renew()
-    keeper = RotationKeeper(world.store, terminal.leader.transactions, clock=world.clock, new_secret=secrets.token_hex)
+    keeper = RotationFinisher(
+        world.store, terminal.leader.transactions, clock=world.clock, new_secret=secrets.token_hex
+    )
     terminal.lead(keeper.run())
     with advised(terminal, finding) as advice:
         advice.enter("--rotate")

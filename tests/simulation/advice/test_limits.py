@@ -15,7 +15,7 @@ from swarm.v1.sources_pb2 import Source
 from swarm.v1.trust_pb2 import TrustRule
 
 from orchestrator.client.session import Session
-from orchestrator.core.identity.rotation import RotationKeeper
+from orchestrator.core.identity.rotation import RotationFinisher
 from orchestrator.core.images import publishing
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings.cluster import limits
@@ -80,7 +80,7 @@ def test_a_rotation_ends_all_certificates(finding: str) -> None:
     with opened(world) as terminal:
         renew()
         terminal.lead(
-            RotationKeeper(
+            RotationFinisher(
                 world.store, terminal.leader.transactions, clock=world.clock, new_secret=secrets.token_hex
             ).run()
         )

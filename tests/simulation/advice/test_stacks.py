@@ -6,7 +6,7 @@ import pytest
 from swarm.basics.clock import duration
 from swarm.basics.errors import FailedPrecondition
 
-from orchestrator.features.delivery.clones.stages import check_commands
+from orchestrator.features.delivery.clones.stages import commands_of_checks_by_service
 from orchestrator.stacks.handover import interim
 from tests.support.simulations.advice.cases import advised, follows, found, opened
 from tests.support.simulations.control_plane.repository import Repository
@@ -38,7 +38,10 @@ def test_the_scheduled_rehearsal_is_repeated_with_its_settings(finding: str) -> 
             advice.enter("stack deploy")
     scheduled, repeated = (each.rehearsal for each in world.snapshot.releases.rehearsals_of("shop"))
     assert scheduled.is_scheduled and not repeated.is_scheduled
-    assert (check_commands(repeated.spec), repeated.spec.egress) == ({"db": ["check", "all rows"]}, ["192.0.2.7:443"])
+    assert (commands_of_checks_by_service(repeated.spec), repeated.spec.egress) == (
+        {"db": ["check", "all rows"]},
+        ["192.0.2.7:443"],
+    )
 
 
 @follows("service:deploy-unfinished")

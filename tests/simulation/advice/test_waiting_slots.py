@@ -29,7 +29,7 @@ def terminal() -> Iterator[CommandLine]:
 
 
 def places(world: World, service_id: str) -> dict[int, str]:
-    up = world.snapshot.nodes.ids_in(types.NODE_STATE_READY)
+    up = world.snapshot.nodes.ids_in_state(types.NODE_STATE_READY)
     return {task.slot: task.node_id for task in world.serving(service_id) if task.node_id in up}
 
 

@@ -23,7 +23,7 @@ from orchestrator.api.forwarding.channels import PeerChannels
 from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.health_history import HealthHistory
 from orchestrator.core.consensus import Member
-from orchestrator.core.identity.membership import bootstrap_objects
+from orchestrator.core.identity.membership import bootstrap_changes
 from orchestrator.core.identity.revocation import is_revoked
 from orchestrator.core.raft import RaftConfig, RaftNode
 from orchestrator.core.raft.admission import join_cluster
@@ -116,7 +116,7 @@ async def _begin(authority: TestAuthority, manager: Manager) -> None:
     if not manager.log.leadership().ready:
         await asyncio.wait_for(ready.wait(), TIMEOUT)
     await manager.transactions.commit(
-        bootstrap_objects(
+        bootstrap_changes(
             with_defaults(types_pb2.ClusterSpec()),
             cluster_id="cluster1",
             authority=authority.root,

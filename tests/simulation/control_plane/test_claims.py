@@ -8,7 +8,7 @@ from swarm.specs.services import new_spec
 from swarm.specs.syntax.setting import SettingContext
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.queries.update_status import was_rolled_back
+from orchestrator.core.queries.update_status import has_completed_automatic_rollback
 from orchestrator.core.store import Update, copy_of
 from orchestrator.stacks.model import Stack
 from tests.support.simulations.control_plane.stacks import OWN, StackWorld
@@ -67,7 +67,7 @@ def test_a_rollback_finds_the_room_of_the_failed_task(flags: dict) -> None:
     world = FullNode(MEMORY, {"update-failure-action": "rollback", "domain": ["shop.test,port=80"], **flags})
     world.update_service(world.shop, lambda spec: setattr(spec.task.container, "image", "crashing"))
     world.run(60)
-    assert was_rolled_back(world.snapshot.services[world.shop]) and world.holders() == ["shop"]
+    assert has_completed_automatic_rollback(world.snapshot.services[world.shop]) and world.holders() == ["shop"]
 
 
 def _need_less(spec: types.ServiceSpec) -> None:
@@ -87,7 +87,7 @@ def test_a_rollback_finds_the_room_that_its_update_gave_up(need: str) -> None:
     world = FullNode(NEEDS[need], {"update-failure-action": "rollback", "update-order": "stop-first"})
     world.update_service(world.shop, change)
     world.run(60)
-    assert was_rolled_back(world.snapshot.services[world.shop]) and world.holders() == ["shop"]
+    assert has_completed_automatic_rollback(world.snapshot.services[world.shop]) and world.holders() == ["shop"]
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from swarm.v1.overview_pb2 import Forecast, ForecastRequest
 
 from orchestrator.api.forecasts import Forecasts, scenarios
 from orchestrator.cli.formatting.forecasts import forecast_lines
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Create, Decision, Update, copy_of
 from orchestrator.core.volumes.primary_nodes import volume_report_of
 from orchestrator.features.forecast.report import summarize_forecasts
@@ -178,10 +178,12 @@ def test_an_image_that_the_node_with_the_copy_could_not_fetch_is_named() -> None
 def test_a_drain_moves_a_volume_whose_copy_is_on_a_dead_host() -> None:
     world = VolumeWorld(1, {"data": {"copies"}}, first="n3")
     world.run(130)
-    world.crash(volume_named(world.snapshot, "data").copies[0].node_id)
+    world.crash(stored_volume_or_placeholder(world.snapshot, "data").copies[0].node_id)
     world.run(130)
     primary = copy_of(world.snapshot.nodes["n3"])
-    volume_report_of(primary, volume_named(world.snapshot, "data")).problem = "the copy's node cannot be reached"
+    volume_report_of(
+        primary, stored_volume_or_placeholder(world.snapshot, "data")
+    ).problem = "the copy's node cannot be reached"
     world.commit("dispatcher", [Update(primary)])
     assert predicted(world, drain="n3")["db"].outcome == "returns"
 

@@ -10,7 +10,7 @@ from swarm.v1.stacks_pb2 import StackRestore
 
 from orchestrator.api.restores import steps
 from orchestrator.api.restores.plan import plan_restore
-from orchestrator.core.controllers.expected_tasks import expected_tasks
+from orchestrator.core.controllers.expected_tasks import expected_task_count
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.features.delivery.releases.history import KEPT_RELEASES
@@ -100,7 +100,7 @@ def test_a_restore_says_that_the_stack_is_down_and_shortens_grace_periods(world:
     world.run(5)
     assert shown() == ("critical", "is down for its restore, which waits until shop_worker.1 has stopped")
     assert world.snapshot.tasks[worker.id].has_short_grace
-    assert expected_tasks(world.snapshot, world.service("web")) == 2
+    assert expected_task_count(world.snapshot, world.service("web")) == 2
     world.agent_step(world.agents[worker.node_id], worker.id)
     assert shown()[1].endswith("waits until the swarm has replaced the files of shop_data")
 

@@ -15,7 +15,7 @@ from orchestrator.core.controllers.moves import begin_moves
 from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.controllers.rebalancing import Move
 from orchestrator.core.controllers.stall_reason import stall_reason
-from orchestrator.core.queries.update_status import is_paused, was_rolled_back
+from orchestrator.core.queries.update_status import has_completed_automatic_rollback, is_paused
 from orchestrator.core.services.downtime import downtime_warnings
 from orchestrator.core.store import Update, copy_of
 from tests.support.simulations.control_plane.reports import NEVER_READY, PortWait, port_wait, reported_outcome
@@ -119,7 +119,7 @@ def test_a_server_starts_first_and_rolls_back(web: dict, other: dict) -> None:
     shop = Shop(web, other)
     assert shop.release("crashing") == ""
     shop.settle()
-    assert was_rolled_back(shop.service) and shop.keeps_old_task()
+    assert has_completed_automatic_rollback(shop.service) and shop.keeps_old_task()
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_workers_and_writers_never_run_twice(web: dict, other: dict, port: int, 
     for _ in range(200):
         shop.run(0.2)
         assert sum(task.id in shop.containers() for task in shop.tasks(shop.web)) <= 1
-    assert was_rolled_back(shop.service) and shop.serving(shop.web)
+    assert has_completed_automatic_rollback(shop.service) and shop.serving(shop.web)
 
 
 @pytest.mark.parametrize(("web", "is_on"), [(DOMAIN, False), (PLAIN, False)])
@@ -198,7 +198,7 @@ def test_a_plain_service_keeps_its_old_task_until_the_new_one_listens() -> None:
     shop.warm_up = 1000
     shop.release("next")
     shop.run(100)
-    assert was_rolled_back(shop.service) and shop.keeps_old_task()
+    assert has_completed_automatic_rollback(shop.service) and shop.keeps_old_task()
 
 
 @pytest.fixture(params=["routed", "behind nginx"])
@@ -226,7 +226,7 @@ def test_a_successor_that_never_listens_replaces_no_task(site: Shop, cause: str)
     site.warm_up = 1000
     site.replace_task(cause)
     site.run(200)
-    assert site.keeps_old_task() and was_rolled_back(site.service) == (cause not in MOVES)
+    assert site.keeps_old_task() and has_completed_automatic_rollback(site.service) == (cause not in MOVES)
     site.run(60)
     assert site.old.id in site.containers()
 
@@ -263,7 +263,7 @@ def test_an_update_fails_if_its_task_does_not_stay_ready() -> None:
     shop.run(30)
     assert stall_reason(shop.snapshot, shop.service, shop.now) == f"web.1: {message}"
     shop.settle()
-    assert was_rolled_back(shop.service) and shop.keeps_old_task()
+    assert has_completed_automatic_rollback(shop.service) and shop.keeps_old_task()
     assert shop.service.update_status.message.endswith(message)
 
 

@@ -31,7 +31,7 @@ def primary_of(world: CopyingWorld) -> str:
 
 
 def waits(world: CopyingWorld) -> str:
-    down = world.snapshot.nodes.ids_in(NODE_STATE_DOWN)
+    down = world.snapshot.nodes.ids_in_state(NODE_STATE_DOWN)
     (task,) = [task for task in world.tasks(world.db) if is_live(task) and task.node_id not in down]
     assert not task.node_id
     return status_message_with_advice(world.snapshot, task)

@@ -15,7 +15,7 @@ from agent.volumes.copies import VolumeMetadata
 from orchestrator.api.volumes.checks import check_dispensable
 from orchestrator.api.volumes.moves import move_volume
 from orchestrator.api.volumes.promotion import promote
-from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, PendingNodeChanges, Ready
+from orchestrator.core.dispatcher.leader.nodes import NodeDown, NodeIntent, NodeReady, PendingNodeChanges
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.core.volumes.contents import nodes_never_given_volume
 from orchestrator.core.volumes.given_volumes import (
@@ -171,7 +171,7 @@ def test_a_node_that_was_up_at_the_upgrade_is_given_only_what_it_had_then(goes_d
     world = running()
     forget_records(world)
     if goes_down_first:
-        tell(world, "n4", Down("silent"))
+        tell(world, "n4", NodeDown("silent"))
     invent(world, "n4", diverged=True)
     world.run(60)
     assert (where(world), given(world, "n2"), given(world, "n4")) == (["n2"], ["data"], [])
@@ -307,17 +307,17 @@ def test_the_node_of_a_clone_is_given_its_volume() -> None:
     clone = Stack(id="s", spec={"name": "trial"}, copy={"volumes": [{"name": "trial_data", "node_id": "n3"}]})
     world._api([Create(clone)])
     for node_id in ("n3", "n4"):
-        tell(world, node_id, Ready("boot", types.NodeDescription(used_volumes=[{"name": "trial_data"}])))
+        tell(world, node_id, NodeReady("boot", types.NodeDescription(used_volumes=[{"name": "trial_data"}])))
     assert (given(world, "n3"), given(world, "n4")) == (["trial_data"], [])
 
 
 def test_the_record_forgets_a_removed_volume_unless_the_report_is_incomplete() -> None:
     world = running()
     remove_service(world)
-    tell(world, "n2", Ready("boot", types.NodeDescription(problems=[types.HostProblem(kind=INCOMPLETE)])))
+    tell(world, "n2", NodeReady("boot", types.NodeDescription(problems=[types.HostProblem(kind=INCOMPLETE)])))
     assert given(world, "n2") == ["data"]
     world.report_volumes("n2")
-    tell(world, "n2", Ready("boot", types.NodeDescription()))
+    tell(world, "n2", NodeReady("boot", types.NodeDescription()))
     assert given(world, "n2") == []
 
 

@@ -17,8 +17,8 @@ from orchestrator.api.nodes.changes import remove_node
 from orchestrator.api.nodes.losses import only_here, removal_warnings
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.cli.formatting.forecasts import forecast_lines
-from orchestrator.core.dispatcher.leader.nodes import Down, PendingNodeChanges
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.dispatcher.leader.nodes import NodeDown, PendingNodeChanges
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.volumes.refusals import why_node_cannot_be_replaced, why_node_cannot_leave
 from orchestrator.features.findings.teams import caller_in_team
@@ -112,7 +112,7 @@ def test_a_volume_that_continues_from_its_copy_is_not_said_to_be_lost_with_its_f
 def test_an_idle_volume_with_a_copy_is_in_the_forecast_and_its_last_copy_keeps_its_node() -> None:
     world = idle("copies")
     assert not refusal(world) and predicted(world, without=["n3"])["data"].HasField("data_since")
-    holder = volume_named(world.snapshot, "data").copies[0].node_id
+    holder = stored_volume_or_placeholder(world.snapshot, "data").copies[0].node_id
     assert not refusal(world, holder)
     world.crash("n3")
     world.run(30)
@@ -124,7 +124,9 @@ def test_an_idle_volume_with_a_copy_is_in_the_forecast_and_its_last_copy_keeps_i
 def test_a_backup_counts_unless_it_is_on_the_same_host(target: str, is_refused: bool) -> None:
     world = idle("backups")
     backup = {"stored_in": target, "node_id": "n3", "node_name": "n3"}
-    change(world, volume_named(world.snapshot, "data"), spec={"backups": {"target": target}}, backup=backup)
+    change(
+        world, stored_volume_or_placeholder(world.snapshot, "data"), spec={"backups": {"target": target}}, backup=backup
+    )
     assert bool(refusal(world)) == is_refused
     assert predicted(world, without=["n3"])["data"].HasField("data_since") != is_refused
 
@@ -217,11 +219,11 @@ def test_a_written_anonymous_volume_keeps_its_node_although_its_task_would_not_w
 
 def test_the_last_report_of_a_node_that_leaves_counts() -> None:
     world, intents = holding({"name": "data"}), PendingNodeChanges()
-    intents.put("n3", Down("left", types.NODE_CAUSE_LEFT))
+    intents.put("n3", NodeDown("left", types.NODE_CAUSE_LEFT))
     world.commit("dispatcher", intents.changes(world.snapshot, world.now))
     (left,) = (each for each in findings_of(world) if each.kind == "left")
     assert left.problem.endswith("only its host has the volume data") and "node rm --force" in left.advice
-    intents.put("n3", Down("left", types.NODE_CAUSE_LEFT, [types.UsedVolume(name="data", empty=True)]))
+    intents.put("n3", NodeDown("left", types.NODE_CAUSE_LEFT, [types.UsedVolume(name="data", empty=True)]))
     world.commit("dispatcher", intents.changes(world.snapshot, world.now))
     remove(world)
 

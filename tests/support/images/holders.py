@@ -123,12 +123,12 @@ class Swarm:
             self.change(node_id, lambda node: node.description.problems.add(kind=DISK_FULL))
 
     def ready(self) -> list[str]:
-        return sorted(self.snapshot.nodes.ids_in(types.NODE_STATE_READY))
+        return sorted(self.snapshot.nodes.ids_in_state(types.NODE_STATE_READY))
 
     def work(self, node_id: str) -> None:
         """Acts as the node's agent: fetches from live holders, and reports copies that arrived or are missing."""
         reports = []
-        for image in sorted(catalog.table(self.snapshot).held_by(node_id), key=lambda image: image.id):
+        for image in sorted(catalog.table(self.snapshot).stored_on_node(node_id), key=lambda image: image.id):
             for each in image.variants:
                 for holder in each.holders:
                     if holder.node_id != node_id:
@@ -144,7 +144,7 @@ class Swarm:
 
     def prune(self, node_id: str) -> None:
         """Removes all images that the node need not keep."""
-        held = catalog.table(self.snapshot).held_by(node_id)
+        held = catalog.table(self.snapshot).stored_on_node(node_id)
         self.disks[node_id] &= {each.image_id for image in held for each in image.variants}
 
     # --------------------------------------------------------------------------------------------------------- leader

@@ -30,7 +30,7 @@ from orchestrator.api.users.sessions import UsersService
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.identity.authority import RootAuthority
-from orchestrator.core.identity.membership import bootstrap_objects
+from orchestrator.core.identity.membership import bootstrap_changes
 from orchestrator.core.store import Change, Snapshot, Store, Transactions
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.notifications.notifier import Notifier
@@ -148,7 +148,7 @@ class Api:
 
     async def start(self) -> Api:
         await self.transactions.commit(
-            bootstrap_objects(
+            bootstrap_changes(
                 with_defaults(types_pb2.ClusterSpec(name="default")),
                 cluster_id="cluster1",
                 authority=self.authority,

@@ -24,7 +24,7 @@ class TestAuthority:
         self, node_id: str, role: types_pb2.NodeRole.ValueType = MANAGER, *, validity: float = 3600.0, age: float = 0.0
     ) -> TlsMaterial:
         keys = new_key_and_request(node_id)
-        chain = self.root.issue_node(keys.csr_pem, node_id, role, now=time.time() - age, validity=validity)
+        chain = self.root.issue_node_certificate(keys.csr_pem, node_id, role, now=time.time() - age, validity=validity)
         return TlsMaterial(keys.key_pem, chain, self.root.certificate_pem)
 
     def person(self, name: str, role: Role, addresses: tuple[str, ...] = (), *, age: float = 0.0) -> TlsMaterial:

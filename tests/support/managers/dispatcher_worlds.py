@@ -179,5 +179,9 @@ def key_of(change: dispatcher.AssignedObject) -> Key:  # noqa: PLR0911
 
 def complete(mirrors: AssignmentTracker, node_id: str) -> ReferenceMirror:
     mirror = ReferenceMirror()
-    mirror.take(wire.messages(mirrors.all_assignments_of(node_id), epoch=1, index=mirrors.index, complete=True))
+    mirror.take(
+        wire.serialize_manager_messages(
+            mirrors.all_assignments_of(node_id), epoch=1, index=mirrors.index, complete=True
+        )
+    )
     return mirror

@@ -24,7 +24,7 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherStub, add_SessionReadsService
 from orchestrator.core.consensus import ConsensusStatus, Leadership, Member, MemberStatus
 from orchestrator.core.dispatcher.reads.service import SessionReads
 from orchestrator.core.dispatcher.service import DispatcherService
-from orchestrator.core.dispatcher.session_service import NodeRates
+from orchestrator.core.dispatcher.session_service import NodeRateLimits
 from orchestrator.core.identity.authority import RootAuthority
 from orchestrator.core.store import Store, Transactions, Update, copy_of
 from tests.support.consensus import LocalConsensus
@@ -78,7 +78,7 @@ class View(LocalConsensus):
 
 
 class Manager:
-    def __init__(self, swarm: Swarm, node_id: str, rates: NodeRates | None = None) -> None:
+    def __init__(self, swarm: Swarm, node_id: str, rates: NodeRateLimits | None = None) -> None:
         self.node_id = node_id
         self.swarm = swarm
         self.view = View(swarm.log, node_id)
@@ -226,12 +226,12 @@ class Swarm:
 
     def certificate(self, node_id: str, role: types.NodeRole.ValueType) -> TlsMaterial:
         keys = new_key_and_request(node_id)
-        chain = self.authority.issue_node(keys.csr_pem, node_id, role, now=self.clock.wall())
+        chain = self.authority.issue_node_certificate(keys.csr_pem, node_id, role, now=self.clock.wall())
         return TlsMaterial(keys.key_pem, chain, self.authority.certificate_pem)
 
 
 @asynccontextmanager
-async def swarm_of(store: Store, *managers: str, rates: NodeRates | None = None) -> AsyncIterator[Swarm]:
+async def swarm_of(store: Store, *managers: str, rates: NodeRateLimits | None = None) -> AsyncIterator[Swarm]:
     """Managers that serve; the first one leads."""
     swarm = Swarm(store)
     swarm.managers = {node_id: Manager(swarm, node_id, rates) for node_id in managers}

@@ -20,7 +20,7 @@ from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.core.consensus import Leadership, Member
 from orchestrator.core.identity.authority import RootAuthority, join_token
 from orchestrator.core.identity.enrolment import CertificatesService, EnrolmentService
-from orchestrator.core.identity.membership import bootstrap_objects
+from orchestrator.core.identity.membership import bootstrap_changes
 from orchestrator.core.identity.revocation import is_revoked
 from orchestrator.core.store import Change, Store, Transactions
 from orchestrator.manager.bootstrap import BOOTSTRAP_REQUEST
@@ -46,7 +46,7 @@ class Manager:
     def __init__(self, cluster: Cluster, node_id: str, *, leads: bool) -> None:
         keys = new_key_and_request(node_id)
         authority = cluster.authority
-        chain = authority.issue_node(keys.csr_pem, node_id, MANAGER, now=time.time(), validity=3600)
+        chain = authority.issue_node_certificate(keys.csr_pem, node_id, MANAGER, now=time.time(), validity=3600)
         self.tls = TlsMaterial(keys.key_pem, chain, authority.certificate_pem)
         self.channels = PeerChannels(lambda: self.tls)
         log = cluster.log if leads else _Follower(cluster.store, node_id=node_id)
@@ -96,7 +96,7 @@ class Cluster:
 
     async def begin(self) -> None:
         await self.transactions.commit(
-            bootstrap_objects(
+            bootstrap_changes(
                 types_pb2.ClusterSpec(),
                 cluster_id=self.cluster_id,
                 authority=self.authority,
@@ -142,7 +142,7 @@ async def joining(manager: Manager | str, token: str, directory: Path, *, reques
 
 
 def beginning(spec: types_pb2.ClusterSpec, address: str = "10.1.0.1") -> list[Change]:
-    return bootstrap_objects(
+    return bootstrap_changes(
         spec,
         cluster_id="c1",
         authority=RootAuthority.create("c1", NOW),

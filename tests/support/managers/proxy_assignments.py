@@ -41,7 +41,9 @@ class Swarm:
         fresh = AssignmentTracker(events.snapshot)
         for node_id, agent in self.agents.items():
             agent.take(
-                wire.messages(diff.changes_for_node(node_id).values(), epoch=1, index=diff.index, complete=False)
+                wire.serialize_manager_messages(
+                    diff.changes_for_node(node_id).values(), epoch=1, index=diff.index, complete=False
+                )
             )
             assert agent.objects == complete(self.mirrors, node_id).objects == complete(fresh, node_id).objects
         return diff

@@ -96,7 +96,7 @@ class Lab:
         private = key.private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
-        issued = self.authority.issue_node(request, name, role, now=time.time())
+        issued = self.authority.issue_node_certificate(request, name, role, now=time.time())
         return TlsMaterial(private, issued, self.authority.certificate_pem)
 
     async def grow(self, count: int) -> list[Manager]:

@@ -215,7 +215,7 @@ class Swarm:
         return self.loop.time() - began
 
     def nodes(self, state):
-        return set(self.store.snapshot().nodes.ids_in(state))
+        return set(self.store.snapshot().nodes.ids_in_state(state))
 
     def all_run(self):
         """Whether the hosts that can be reached run as many containers as wanted, and the store knows it."""

@@ -21,7 +21,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.controllers.core import ControlCore
 from orchestrator.core.store import Create, Snapshot, kinds
-from orchestrator.core.store.threads import LARGE, run_scan
+from orchestrator.core.store.threads import LARGE, run_scan_in_thread_if_large
 from orchestrator.core.teams import admission
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.contents import load_stack
@@ -148,7 +148,7 @@ def test_a_thread_checks_a_template_that_a_release_names_by_its_id(ann: Member) 
 
 
 @pytest.mark.parametrize(
-    "off_the_loop", [off_loop, lambda work: run_scan(Snapshot(), lambda _: work(), about=LARGE_SPEC)]
+    "off_the_loop", [off_loop, lambda work: run_scan_in_thread_if_large(Snapshot(), lambda _: work(), about=LARGE_SPEC)]
 )
 async def test_a_thread_works_for_the_same_caller(off_the_loop: Any) -> None:
     """Without a caller, it would not have the limits of a member."""
@@ -168,16 +168,16 @@ async def test_a_thread_reads_a_few_large_services(count: int, is_on_loop: bool)
     snapshot = Snapshot().with_changes(
         Create(types.Service(id=each, spec=service(each, 1000))) for each in "abcdefgh"[:count]
     )
-    assert (await run_scan(snapshot, lambda _: get_ident()) == get_ident()) == is_on_loop
+    assert (await run_scan_in_thread_if_large(snapshot, lambda _: get_ident()) == get_ident()) == is_on_loop
 
 
 async def test_reads_measure_the_services_once_until_they_change() -> None:
     names = map(str, range(100))
     snapshot = Snapshot().with_changes(Create(types.Service(id=each, spec={"name": each})) for each in names)
-    await run_scan(snapshot, lambda _: None)
+    await run_scan_in_thread_if_large(snapshot, lambda _: None)
     later = snapshot.with_changes(TEAMS)
     with at_most_lines(50):
-        assert await run_scan(later, lambda _: get_ident()) == get_ident()
+        assert await run_scan_in_thread_if_large(later, lambda _: get_ident()) == get_ident()
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from swarm.specs.storage.backups import MAX_KEPT, check_plan, credentials, kept,
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Stack
 
-from orchestrator.core.objects.backups import check_backup_secret, check_secret_update
+from orchestrator.core.objects.backups import check_backup_secret, check_secret_still_opens_backups
 from orchestrator.core.objects.plain import PLAIN
 from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.volumes.backups.schedule import RETRY, backup_due_at, repository_for_next_backup
@@ -99,9 +99,9 @@ def test_backups_cannot_begin_to_use_a_secret_that_is_not_text() -> None:
     with pytest.raises(InvalidArgument, match='secret "vault": line 2 is not valid UTF-8; save it as UTF-8'):
         check_backup_secret(snapshot, data.spec.backups)
     clean = types.FileSpec(name="vault", data=b"RESTIC_PASSWORD=a")
-    check_secret_update(snapshot, clean, LATIN_1)  # other secrets may have any bytes
+    check_secret_still_opens_backups(snapshot, clean, LATIN_1)  # other secrets may have any bytes
     with pytest.raises(InvalidArgument, match="line 2 is not valid UTF-8"):
-        check_secret_update(snapshot.with_changes([Create(data)]), clean, LATIN_1)
+        check_secret_still_opens_backups(snapshot.with_changes([Create(data)]), clean, LATIN_1)
 
 
 def test_backups_keep_a_secret_that_is_not_text() -> None:
@@ -109,7 +109,9 @@ def test_backups_keep_a_secret_that_is_not_text() -> None:
     data.spec.backups.secret = "vault"
     snapshot = world().with_changes([Create(types.Secret(id="s", spec=LATIN_1, number=1)), Create(data)])
     check_backup_secret(snapshot, data.spec.backups)
-    check_secret_update(snapshot, LATIN_1, types.FileSpec(name="vault", data=LATIN_1.data + b"AWS_ACCESS_KEY_ID=new"))
+    check_secret_still_opens_backups(
+        snapshot, LATIN_1, types.FileSpec(name="vault", data=LATIN_1.data + b"AWS_ACCESS_KEY_ID=new")
+    )
     advised = credentials(data.spec.backups, "RESTIC_PASSWORD=gr\ufffdn".encode())
     assert advised.password in credentials(data.spec.backups, LATIN_1.data).passwords
 
@@ -119,9 +121,9 @@ def test_the_quotes_of_a_password_stay_because_older_repositories_need_them() ->
     data.spec.backups.secret = "vault"
     plain, quoted = (types.FileSpec(name="vault", data=b"RESTIC_PASSWORD=" + text) for text in (b"a", b'"a"'))
     snapshot = world().with_changes([Create(data)])
-    check_secret_update(snapshot, plain, quoted)
+    check_secret_still_opens_backups(snapshot, plain, quoted)
     with pytest.raises(FailedPrecondition, match="The quotes"):
-        check_secret_update(snapshot, quoted, plain)
+        check_secret_still_opens_backups(snapshot, quoted, plain)
 
 
 @pytest.mark.parametrize(

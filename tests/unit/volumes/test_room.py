@@ -3,7 +3,7 @@
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.dispatcher.leader.nodes import PendingNodeChanges, Ready
+from orchestrator.core.dispatcher.leader.nodes import NodeReady, PendingNodeChanges
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.features.findings.storage.volumes import volume_findings
 from tests.support.cli.releases import COMPOSE, Swarm, swarm
@@ -58,6 +58,6 @@ def test_status_notes_a_node_that_cannot_take_its_copy(
 def test_the_report_is_stored() -> None:
     snapshot = Snapshot().with_changes(map(Create, (types.Cluster(id="c"), types.Node(id="w1", number=1))))
     intents = PendingNodeChanges()
-    intents.put("w1", Ready("boot", types.NodeDescription(volume_room=[SHORT])))
+    intents.put("w1", NodeReady("boot", types.NodeDescription(volume_room=[SHORT])))
     stored = snapshot.with_changes(intents.changes(snapshot, 0)).nodes["w1"]
     assert len(stored.description.volume_room) == 1

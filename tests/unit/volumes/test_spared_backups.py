@@ -7,7 +7,7 @@ from swarm.v1.types_pb2 import BackupStatus, ReadBack
 
 from orchestrator.core.volumes.backups.read_back import PARTS, progress_after_result, store_verification_progress
 from orchestrator.core.volumes.backups.schedule import backups_exempt_from_retention
-from orchestrator.core.volumes.backups.spared import count_verified_part, record_backup
+from orchestrator.core.volumes.backups.spared import count_verified_part, record_backup_for_verification
 
 DAY = 24 * 3600
 
@@ -20,7 +20,7 @@ class Repository:
 
     def back_up(self, day: float, interval: float = DAY) -> None:
         self.status.contents_at.FromSeconds(int(day * DAY))
-        record_backup(self.status, interval, day * DAY)
+        record_backup_for_verification(self.status, interval, day * DAY)
 
     def progress(self) -> ReadBack:
         return deepcopy(read_back_of(self.status, "/b"))

@@ -26,7 +26,7 @@ from swarm.rules.copy_comparisons import MAX_KEPT
 from swarm.v1.copies_pb2 import ChecksumRequest, ChecksumResponse, ComparisonRecord, UpdateComparisonRequest
 
 from agent.host.disk import disk_error
-from agent.volumes.listing import Tree, is_inside, split
+from agent.volumes.listing import Tree, is_path_inside_tree, split
 from agent.volumes.replication.comparison.pieces import PIECE_BYTES, READ_TIMEOUT, Piece, read_checksums
 from agent.volumes.replication.generations import superseded_name
 from agent.volumes.store import VolumeStore
@@ -89,7 +89,7 @@ class ChecksumResponder:
         again."""
         name, trees, result = request.volume, self._require_file_trees(request.volume), request.record.result
         if request.set_aside:
-            kept = await asyncio.to_thread(self.store.volumes_with_differing_files, name)
+            kept = await asyncio.to_thread(self.store.volumes_saved_before_repair, name)
             sizes = [await self.store.size(each) or 0 for each in kept]
             room = MAX_KEPT_BYTES - sum(sizes) if len(kept) < MAX_KEPT else -1
             async with self.store.scratch() as directory:
@@ -124,7 +124,7 @@ class ChecksumResponder:
 
 def _check_paths_inside_volume(paths: Iterable[bytes]) -> None:
     for path in paths:
-        if not is_inside(path):
+        if not is_path_inside_tree(path):
             raise InvalidArgument(f"{path[:80]!r} is not a path inside a volume")
 
 

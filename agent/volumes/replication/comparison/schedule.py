@@ -93,7 +93,7 @@ class ComparisonScheduler:
                     del comparisons[node_id]
         self._wake.beat()
 
-    def quiesce_with_reads(self, volume: Volume, quiesce: Quiesce) -> Quiesce:
+    def add_checksum_reads_to_freeze(self, volume: Volume, quiesce: Quiesce) -> Quiesce:
         """Wraps `quiesce`, which stops the volume's writers during one round of replication.
 
         While they are stopped, the volume's comparisons read the parts of files that otherwise change too often to be
@@ -158,7 +158,7 @@ class ComparisonScheduler:
 
     # ------------------------------------------------------------------------------------------------------- leftovers
 
-    async def schedule_leftovers(self) -> None:
+    async def schedule_old_file_comparisons(self) -> None:
         """Schedules a checksum comparison for the old files of each volume that a move or failover has left on this node.
 
         They are compared once with the files that replaced them. That is repeated if the old files change, or if this
@@ -166,7 +166,7 @@ class ComparisonScheduler:
         store = self.store
         wanted = {aside: (name, store.path(name), self._remove_duplicate) for aside, name in store.duplicates.items()}
         states: dict[str, object] = dict.fromkeys(wanted)
-        for about, state in await asyncio.to_thread(self._leftovers_with_verified_copy):
+        for about, state in await asyncio.to_thread(self._old_files_with_verified_copy):
             name = about.volume
             wanted[name], states[name] = (
                 (name, store.copies.complete_directory(name), partial(self._mark_as_compared, about)),
@@ -179,7 +179,7 @@ class ComparisonScheduler:
             self._wake.beat()
         self._leftovers = known
 
-    def _leftovers_with_verified_copy(self) -> Iterable[tuple[VolumeMetadata, object]]:
+    def _old_files_with_verified_copy(self) -> Iterable[tuple[VolumeMetadata, object]]:
         """Finds the volumes for which this node has both old contents and a newer, verified copy.
 
         Returns the metadata of each, with a value that changes if the old contents must be compared again."""

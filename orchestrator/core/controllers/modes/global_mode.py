@@ -48,7 +48,7 @@ class Global(Mode):
     follows_nodes = True
 
     def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
-        active, paused = _count_suitable_nodes(snapshot, service)
+        active, paused = _active_node_count_and_paused_ids(snapshot, service)
         suitable = active + sum(any(map(is_wanted, tasks)) for _, tasks in snapshot.tasks.slots(service.id, paused))
         if any(parse_constraint(text).key == HOST_NAME for text in constraints_of(snapshot, service.spec)):
             suitable += _count_ready_nodes(snapshot, _renamed_nodes_keeping_tasks(snapshot, service))
@@ -99,7 +99,7 @@ def _stop_slots(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
         for slot in slots
         for task in slot.current
         if view.node_condition(task) is not NodeCondition.DRAINING
-        or (disruptions.try_stop_task(task) if has_quorum else not disruptions.blocking_slots(task))
+        or (disruptions.try_reserve_stop(task) if has_quorum else not disruptions.blocking_slots(task))
     ]
 
 
@@ -115,7 +115,7 @@ def nodes_keeping_old_tasks(snapshot: Snapshot, service: Service) -> set[str]:
     kept = set()
     for task in filter(is_live, snapshot.tasks.of_service(service.id)):
         if not state.has_old_spec(task):
-            if state.node_condition(task) is NodeCondition.OK and _has_found_node(task):
+            if state.node_condition(task) is NodeCondition.OK and _is_assigned_or_has_suitable_node(task):
                 return set()
         elif _is_excluded_by_update(state, task):
             kept.add(task.node_id)
@@ -147,7 +147,7 @@ def may_keep_old_global_tasks(service: Service) -> bool:
     return is_global and not is_on_purpose
 
 
-def _has_found_node(task: Task) -> bool:
+def _is_assigned_or_has_suitable_node(task: Task) -> bool:
     """Whether the task is assigned, or has a suitable node and only waits for data or an address.
 
     The second case counts because an old task may hold that data or address. If the old task waited, neither could proceed."""
@@ -177,7 +177,7 @@ def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotK
     return sorted(node_id for node_id, node in allowed.items() if _should_node_have_task(node, used))
 
 
-def _count_suitable_nodes(snapshot: Snapshot, service: Service) -> tuple[int, list[str]]:
+def _active_node_count_and_paused_ids(snapshot: Snapshot, service: Service) -> tuple[int, list[str]]:
     """The number of active nodes and the ids of the paused ones, among the suitable nodes that are up.
 
     Every service listing needs this, and nodes seldom change. So the result is cached until a node changes."""

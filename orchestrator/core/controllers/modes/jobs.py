@@ -24,7 +24,7 @@ from orchestrator.core.controllers.runs import (
     is_last_run_skipped,
     is_run_requested,
     last_run,
-    open_runs,
+    runs_accepting_new_tasks,
 )
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop_task
 from orchestrator.core.controllers.slots import begin_slot_update
@@ -82,13 +82,13 @@ class JobMode(Mode):
             by_run[slot.tasks[0].run][job_slot_id(slot.tasks[0])] = slot
         ended = {
             run.number: not run.timed_out and self._is_run_complete(view, by_run[run.number])
-            for run in open_runs(view.service)
+            for run in runs_accepting_new_tasks(view.service)
             if self._has_run_ended(view, run, by_run[run.number])
         }
         service, wake_at = advance_runs(view, ended, history_limit(view.snapshot))
         changes: list[Change] = [Update(service)] if service != view.service else []
         stay: list[Slot] = []
-        for run in open_runs(service):
+        for run in runs_accepting_new_tasks(service):
             changes += self._advance_run(view, run, by_run[run.number], stay)
         kept = {run.number for run in service.runs if not run.replaced}
         listed = {run.number for run in service.runs}

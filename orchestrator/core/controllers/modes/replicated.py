@@ -54,7 +54,7 @@ class Replicated(Mode):
 def _scale_down(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], surplus: int) -> SlotArrangement:
     """Stops the tasks of `surplus` slots. An ordered service stops one slot at a time."""
     victims = scale_down_order(view, [*claimed, *view.slots(view.idle)])
-    if view.service.spec.ordered or _slots_have_data(view):
+    if view.service.spec.ordered or _do_slots_have_local_data(view):
         victims.sort(key=lambda slot: -slot.current[0].slot)
     victims = victims[:surplus]
     keys = {slot.key for slot in victims}
@@ -65,7 +65,7 @@ def _scale_down(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], s
     return SlotArrangement(changes, [slot for slot in claimed if slot.key not in keys])
 
 
-def _slots_have_data(view: ServiceView) -> bool:
+def _do_slots_have_local_data(view: ServiceView) -> bool:
     return (
         view.has_anonymous_data
         or any(local_volume_names(view.snapshot, view.spec_with_sidecars, with_fresh=False))
@@ -111,7 +111,7 @@ def scale_down_order(view: ServiceView, claimed: Sequence[Slot]) -> list[Slot]:
         spread = TaskSpread(
             view.snapshot, view.spec_with_sidecars.placement.spread, (slot.current[0].node_id for slot in slots)
         )
-        return [slots[index] for index in spread.most_crowded_first()]
+        return [slots[index] for index in spread.task_indexes_in_removal_order()]
 
     running: list[Slot] = []
     others: list[Slot] = []

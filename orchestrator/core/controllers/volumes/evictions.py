@@ -30,7 +30,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.volumes.ranking import best_target_node
 from orchestrator.core.queries.node_filters import all_node_requirements
-from orchestrator.core.queries.pods import pod_revision_of
+from orchestrator.core.queries.pods import revision_with_listed_sidecars
 from orchestrator.core.scheduler.empty_volumes import has_room_for_task
 from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
@@ -51,7 +51,7 @@ from orchestrator.core.volumes.locations import locate_slot_data
 from orchestrator.core.volumes.moves import begin_group_move
 from orchestrator.core.volumes.primary_nodes import create_or_update, volume_report_of
 from orchestrator.core.volumes.room import FreeResources, requirements_of_slots
-from orchestrator.core.volumes.slots import has_no_files, is_new_and_empty
+from orchestrator.core.volumes.slots import is_new_and_empty, is_volume_empty_on_node
 from orchestrator.core.volumes.targets import MoveTargets
 from orchestrator.core.volumes.users import Owner, VolumeSlotIndex
 
@@ -94,7 +94,7 @@ def may_need_volume_move(snapshot: Snapshot, task: Task) -> bool:
     """Whether a task without a node may need its volumes moved before it can start.
 
     This is a quick check, because a round may have thousands of such tasks."""
-    pod = pod_revision_of(snapshot, task) if task.slot and not task.node_id and is_live(task) else None
+    pod = revision_with_listed_sidecars(snapshot, task) if task.slot and not task.node_id and is_live(task) else None
     if pod is None:
         return False
     spec, inherited = (
@@ -158,9 +158,10 @@ class VolumeEvictions:
             volumes = [snapshot.volumes.on_node(name, node.id) or Volume() for name in group.names]
             is_resting = all(each.home.node_id and not each.home.next_node_id for each in volumes)
             is_empty = all(
-                is_new_and_empty(snapshot, each) or has_no_files(snapshot, node, each.spec.name) for each in volumes
+                is_new_and_empty(snapshot, each) or is_volume_empty_on_node(snapshot, node, each.spec.name)
+                for each in volumes
             )
-            if is_resting and is_empty and _may_move_for_slot(group, owner):
+            if is_resting and is_empty and _is_movable_and_used_only_by(group, owner):
                 roomy = filter(MoveTargets(snapshot, self._users, group, self._rooms).is_valid_target, snapshot.nodes)
                 self._try_begin_move(group, min(roomy, key=lambda each: each.id, default=None))
 
@@ -174,13 +175,13 @@ class VolumeEvictions:
         names = [name for name in volume_names_on(self.snapshot, self._users, node) if name not in gone]
         unused = {name: moving_volume(self.snapshot, name, node) for name in names if not self._users.mounts(name)}
         room = self.max_idle_moves - sum(not volume_report_of(node, each).problem for each in unused.values() if each)
-        room = self._move_named_volumes_off_node(node, [name for name in names if name not in unused], room)
+        room = self._move_given_volumes_off_node(node, [name for name in names if name not in unused], room)
         queue = sorted((name for name, moving in unused.items() if not moving), key=lambda name: (name in left, name))
         while queue and room > 0:
             next_ones, queue = queue[:room], queue[room:]
-            room = self._move_named_volumes_off_node(node, next_ones, room)
+            room = self._move_given_volumes_off_node(node, next_ones, room)
 
-    def _move_named_volumes_off_node(self, node: Node, names: Sequence[str], room: int) -> int:
+    def _move_given_volumes_off_node(self, node: Node, names: Sequence[str], room: int) -> int:
         """Begins to move these volumes off a drained node.
 
         `room` is how many groups of volumes that no task needs may still begin to move. Returns what is left of that
@@ -222,7 +223,7 @@ class VolumeEvictions:
         if any(map(self._is_group_moving, groups)):
             return
         staying = [node for node in nodes if node.id in bound]
-        staying += (group.node for group in groups if not _may_move_for_slot(group, owner))
+        staying += (group.node for group in groups if not _is_movable_and_used_only_by(group, owner))
         self._gather_volumes_on_one_node(groups, staying, allowed)
 
     def _volume_groups_that_must_move(self, node: Node, names: Sequence[str]) -> list[MoveGroup]:
@@ -293,7 +294,7 @@ def _nodes_if_all_ready(snapshot: Snapshot, node_ids: Collection[str]) -> list[N
     return ready if len(ready) == len(node_ids) else []
 
 
-def _may_move_for_slot(group: MoveGroup, owner: Owner) -> bool:
+def _is_movable_and_used_only_by(group: MoveGroup, owner: Owner) -> bool:
     """Whether the group of volumes may move, and no slot other than `owner` uses it."""
     others = (user for user in group.users if user.owner != owner and user.is_kept and user.node_id)
     return not any(each.cause for each in group.members) and not any(others)

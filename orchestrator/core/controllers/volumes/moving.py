@@ -41,7 +41,7 @@ from orchestrator.core.volumes.primary_nodes import (
 from orchestrator.core.volumes.room import FreeResources, is_move_stopping_tasks, requirements_of_slots
 from orchestrator.core.volumes.slots import is_new_and_empty
 from orchestrator.core.volumes.users import VolumeSlotIndex
-from orchestrator.core.volumes.writers import volume_names
+from orchestrator.core.volumes.writers import mounted_volume_names_of_slot
 
 # Seconds for a stopped volume to reach its new primary. Then the tasks restart on the old one.
 FINAL_SYNC_TIMEOUT = 600.0
@@ -121,7 +121,7 @@ def continue_volume_move(snapshot: Snapshot, volume: Volume, node: Node, now: fl
         ):
             primary.ClearField("stopping_first")
             return None
-        if _must_keep_serving(snapshot, node, [volume, *together], now):
+        if _must_tasks_of_volumes_keep_serving(snapshot, node, [volume, *together], now):
             primary.ClearField("stopping_first")
             return now + HOLD_CHECK_INTERVAL
         return _stop_next_services_for_move(snapshot, volume, node, together, now)
@@ -154,7 +154,7 @@ def _copy_reported_labels(volume: Volume, node: Node) -> None:
             volume.spec.labels.update(labels)
 
 
-def _must_keep_serving(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
+def _must_tasks_of_volumes_keep_serving(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
     """Whether the tasks of these volumes must keep serving for now, because other slots are out of service.
 
     This applies in a drain, when constraints exclude the node, and to tasks that need a majority to work, as in etcd. Other
@@ -174,7 +174,7 @@ def _tasks_using_volume(snapshot: Snapshot, volume: Volume, node_id: str) -> Ite
     users = {service.id: service.spec for service in services_using_volume(snapshot, volume)}
     for task in snapshot.tasks.on_node(node_id):
         spec, name = users.get(task.service_id), volume.spec.name
-        if spec and (name in volume_names(spec.task, spec.name, task.slot) or belongs_to(task, name)):
+        if spec and (name in mounted_volume_names_of_slot(spec.task, spec.name, task.slot) or belongs_to(task, name)):
             yield task
 
 
@@ -191,11 +191,11 @@ def _stop_next_services_for_move(
     if primary.stopping_first:
         return now + HOLD_CHECK_INTERVAL
     primary.leaving_since.CopyFrom(timestamp(now))
-    primary.keeps_lease = may_keep_lease(snapshot, volume, node, 0.0)
+    primary.keeps_lease = may_renew_lease_during_move(snapshot, volume, node, 0.0)
     return now + FINAL_SYNC_TIMEOUT
 
 
-def may_keep_lease(snapshot: Snapshot, volume: Volume, node: Node | None, waited: float) -> bool:
+def may_renew_lease_during_move(snapshot: Snapshot, volume: Volume, node: Node | None, waited: float) -> bool:
     """Whether a moving volume's lease may still be renewed, so that its tasks get their full grace periods to stop.
 
     This applies only to a planned move of a volume with failover, from a healthy node. `waited` is the seconds since

@@ -30,14 +30,14 @@ from orchestrator.core.controllers.volumes.moving import (
     FINAL_SYNC_TIMEOUT,
     cancel_moves_to_full_nodes,
     continue_volume_move,
-    may_keep_lease,
+    may_renew_lease_during_move,
     silent_target_awaited_until,
 )
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.store import Change, Decision, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.volumes.contents import (
-    conflict_on,
+    contents_conflict_on_node,
     has_unknown_backups,
     node_yet_to_report_volumes,
     nodes_never_given_volume,
@@ -176,7 +176,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
             set_primary(snapshot, volume, node_id, now, keeps_own=True)
         return None
     node = snapshot.nodes.get(primary.node_id)
-    if primary.keeps_lease and not may_keep_lease(snapshot, volume, node, waited):
+    if primary.keeps_lease and not may_renew_lease_during_move(snapshot, volume, node, waited):
         primary.keeps_lease, waited = False, 0.0  # the wait for the lease begins when this is committed
     if not primary.next_node_id:
         primary.ClearField("stopping_first")
@@ -185,7 +185,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
         if node is not None and is_out_of_service(node) and not primary.promoted_node_id:
             return replace_unfit_primary(snapshot, volume, node, clock)
         return _handle_lost_primary(snapshot, volume, node, clock)
-    conflict = conflict_on(snapshot, volume.spec.name, node)
+    conflict = contents_conflict_on_node(snapshot, volume.spec.name, node)
     primary.conflict = conflict is not None
     if primary.conflict and primary.promoted_node_id:
         return replace_lost_primary(snapshot, volume, node, clock)

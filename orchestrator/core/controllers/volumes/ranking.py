@@ -6,9 +6,9 @@ from swarm.v1.types_pb2 import Node, Volume
 
 from orchestrator.core.scheduler.members import node_sort_key_for_move
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.copies import can_run_tasks, requirements_of_services_using
+from orchestrator.core.volumes.copies import meets_task_requirements, requirements_of_services_using
 from orchestrator.core.volumes.groups import MoveGroup
-from orchestrator.core.volumes.primary_nodes import copies_of, other_volumes_in_copy_set
+from orchestrator.core.volumes.primary_nodes import complete_copies_of, other_volumes_in_copy_set
 from orchestrator.core.volumes.room import FreeResources
 from orchestrator.core.volumes.targets import MoveTargets
 from orchestrator.core.volumes.users import VolumeSlotIndex
@@ -27,7 +27,7 @@ def best_target_node(snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGrou
     if not (able := list(targets.eligible_nodes())):
         return None
     rankings = [node_sort_key_for_move(snapshot, service, leaving) for service in group.services]
-    copies = [copy.node.id for volume in targets.volumes for copy in copies_of(snapshot, volume)]
+    copies = [copy.node.id for volume in targets.volumes for copy in complete_copies_of(snapshot, volume)]
     chosen = {copy.node_id for volume in targets.volumes for copy in volume.copies}
     in_set = (other for volume in targets.volumes for other in other_volumes_in_copy_set(snapshot, volume))
     of_set = [demand for other in in_set for demand in requirements_of_services_using(snapshot, other)]
@@ -42,7 +42,7 @@ def best_target_node(snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGrou
             node.id not in beside,
             max((crowding(node) for crowding in rankings), default=[]),
             copies.index(node.id) if node.id in copies else len(copies),
-            not can_run_tasks(node, of_set),
+            not meets_task_requirements(node, of_set),
             node.id not in chosen,
             held + arriving[node.id],
             node.id,

@@ -56,11 +56,11 @@ def endpoint_phase_of(task: types.Task, *, node_is_live: bool, node_is_suspect: 
     heartbeats.
     """
     status = task.status
-    return _cached_phase(status.state, status.health, task.desired_state, node_is_live, node_is_suspect)
+    return _cached_endpoint_phase(status.state, status.health, task.desired_state, node_is_live, node_is_suspect)
 
 
 @lru_cache(maxsize=1024)
-def _cached_phase(
+def _cached_endpoint_phase(
     state: types.TaskState.ValueType,
     health: types.HealthState.ValueType,
     desired: types.TaskState.ValueType,

@@ -19,7 +19,7 @@ from orchestrator.core.store.faults import Faults
 from orchestrator.core.volumes.failover_images import (
     failover_node_ids,
     has_failover,
-    images_of,
+    images_of_next_tasks,
     nodes_able_to_run,
     pod_services,
 )
@@ -61,7 +61,7 @@ class FailoverImageTracker:
                 new = _images_to_fetch_for(snapshot, snapshot.services.get(service_id))
             if new.copy_nodes:
                 self._records[service_id] = new
-            key = wire.other_key(FailoverImages, service_id)
+            key = wire.generic_object_key(FailoverImages, service_id)
             for node_id in old.receivers - new.receivers:
                 sent.setdefault(node_id, {})[key] = wire.removal_fragment(key)
             for node_id in new.receivers - old.receivers if new.fragment == old.fragment else new.receivers:
@@ -102,7 +102,7 @@ def _images_to_fetch_for(snapshot: Snapshot, service: Service | None) -> _Images
     team, logins = snapshot.teams.owner_of(service.spec.name), snapshot.table(kinds.SERVICE_LOGINS).get(service.id)
     message = FailoverImages(
         id=service.id,
-        images=images_of(snapshot, service),
+        images=images_of_next_tasks(snapshot, service),
         team_id=team.id if team else "",
         logins=logins.logins if logins else (),
     )
@@ -110,5 +110,5 @@ def _images_to_fetch_for(snapshot: Snapshot, service: Service | None) -> _Images
         pod=frozenset(each.id for each in pod_services(snapshot, service)),
         copy_nodes=frozenset(node_ids),
         receivers=frozenset(nodes_able_to_run(snapshot, service, node_ids)),
-        fragment=wire.other_fragment(message, memory_only=True),
+        fragment=wire.generic_object_fragment(message, memory_only=True),
     )

@@ -35,7 +35,7 @@ class LargeServiceThreshold(NamedTuple):
             log.warning("%s=%s is ignored; write it as NODES,TASKS, for example 100,64", VARIABLE, text)
         return cls()
 
-    def size_if_large(self, snapshot: Snapshot, group: NetworkGroup) -> int:
+    def task_count_if_large(self, snapshot: Snapshot, group: NetworkGroup) -> int:
         """The number of tasks if the service is so large that nodes get only samples of its endpoints, or else 0.
 
         A large service stays large down to half of the threshold, so that updates do not switch it back and forth.
@@ -47,11 +47,11 @@ class LargeServiceThreshold(NamedTuple):
             return 0
         if int(network.subnet.partition("/")[2] or 0) < SHORTEST_PREFIX:
             return 0
-        tasks = max(len(group.endpoints.fragments), _planned_tasks(snapshot, group.service_id))
+        tasks = max(len(group.endpoints.fragments), _task_count_in_spec(snapshot, group.service_id))
         return tasks if tasks > (self.tasks // 2 if group.large else self.tasks) else 0
 
 
-def _planned_tasks(snapshot: Snapshot, service_id: str) -> int:
+def _task_count_in_spec(snapshot: Snapshot, service_id: str) -> int:
     """The number of tasks that the service's spec asks for, or 0 if the spec does not say.
 
     With this number, most large services are treated as large from their first task on.

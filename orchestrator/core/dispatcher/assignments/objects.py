@@ -19,7 +19,7 @@ def wire_key(key: Key) -> wire.Key:
         return wire.revision_key(id_)
     if kind is kinds.NETWORK:
         return wire.network_key(id_)
-    return wire.other_key(kind.message, id_)
+    return wire.generic_object_key(kind.message, id_)
 
 
 def serialize_stored_object(snapshot: Snapshot, key: Key) -> bytes:
@@ -32,4 +32,4 @@ def serialize_stored_object(snapshot: Snapshot, key: Key) -> bytes:
         return wire.change_fragment(dispatcher.AssignedObject(revision=obj))
     if kind is kinds.NETWORK:
         return wire.change_fragment(dispatcher.AssignedObject(network=obj))
-    return wire.other_fragment(obj, memory_only=not kind.on_disk)
+    return wire.generic_object_fragment(obj, memory_only=not kind.on_disk)

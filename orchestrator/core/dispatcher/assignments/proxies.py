@@ -23,10 +23,10 @@ from orchestrator.core.dispatcher.assignments import wire
 from orchestrator.core.dispatcher.assignments.needs import STEP, ObjectsNeededByNodes
 from orchestrator.core.dispatcher.assignments.sections import SharedSection
 from orchestrator.core.dispatcher.assignments.wire import Fragments
-from orchestrator.core.identity.users.site_cookies import proxy_login
+from orchestrator.core.identity.users.site_cookies import session_details_for_proxies
 from orchestrator.core.queries.clone_guards import spec_with_effective_routes
 from orchestrator.core.queries.clones import find_owning_clone, original_domains
-from orchestrator.core.queries.floating import floating_address_election
+from orchestrator.core.queries.floating import floating_address_election_settings
 from orchestrator.core.queries.routes import console_service
 from orchestrator.core.store import Key, Kind, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
@@ -73,12 +73,12 @@ class ProxyAssignments:
         for id_ in _changed_login_sessions(snapshot, touched):
             login = None  # an outdated one could keep rights that its user has lost
             with self._guard(kinds.CREDENTIAL, id_):
-                login = proxy_login(snapshot, id_)
+                login = session_details_for_proxies(snapshot, id_)
             self._put_object(ProxyLogin, id_, login)
         cluster = snapshot.cluster or types.Cluster()
         if kinds.CLUSTER in touched or kinds.NODE in touched or kinds.SECRET in touched:
             with self._guard(kinds.CLUSTER, cluster.id):
-                self._election = floating_address_election(snapshot)
+                self._election = floating_address_election_settings(snapshot)
         is_selected = self._find_proxy_nodes(snapshot, cluster, touched.get(kinds.NODE, []))
         settings = _proxy_settings(cluster, self._election, len(self._up))
         self._put_object(ProxySettings, SETTINGS_ID, settings if self._routed else None)
@@ -147,8 +147,10 @@ class ProxyAssignments:
 
     def _put_object(self, type_: Any, id_: str, message: Any) -> None:
         """Adds or replaces an object that proxy nodes hold. None removes the object."""
-        key = wire.other_key(type_, id_)
-        change = self._held.put(key, wire.other_fragment(message, memory_only=True) if message is not None else None)
+        key = wire.generic_object_key(type_, id_)
+        change = self._held.put(
+            key, wire.generic_object_fragment(message, memory_only=True) if message is not None else None
+        )
         if change is not None:
             self._changes[key] = change
 

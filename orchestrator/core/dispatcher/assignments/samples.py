@@ -207,7 +207,7 @@ class EndpointSamples:
             for group_readers in self._group_readers.values():
                 group_readers.forget_session(reader)
 
-    def set_wanted_groups(self, reader: SampleReader, names: set[str]) -> Fragments:
+    def set_wanted_large_services(self, reader: SampleReader, names: set[str]) -> Fragments:
         """Records the large services whose endpoints the session wants in full, and returns the newly wanted endpoints.
 
         A service that is no longer wanted shrinks to a sample at its next change. Names on networks that the session's

@@ -173,13 +173,13 @@ class TaskRecords:
             if old is not None:
                 self._release_used_objects(task_id, old, kept=new.uses.networks)
         if old is not None:
-            self._count_phase(task_id, old, -1)
-        self._count_phase(task_id, new, 1)
+            self._adjust_phase_counts(task_id, old, -1)
+        self._adjust_phase_counts(task_id, new, 1)
 
     def _remove_record(self, task_id: str, old: _TaskRecord, diff: AssignmentDiff | None) -> None:
         del self._records[task_id]
         self._release_used_objects(task_id, old, kept=())
-        self._count_phase(task_id, old, -1)
+        self._adjust_phase_counts(task_id, old, -1)
         if diff is not None:
             key = wire.task_key(task_id)
             diff.nodes.setdefault(old.node_id, {})[key] = wire.removal_fragment(key)
@@ -190,7 +190,7 @@ class TaskRecords:
             if network_id not in kept:
                 self._endpoints.remove_endpoint(network_id, old.uses.service_id, task_id, old.node_id)
 
-    def _count_phase(self, task_id: str, record: _TaskRecord, step: int) -> None:
+    def _adjust_phase_counts(self, task_id: str, record: _TaskRecord, step: int) -> None:
         node_id, phase, (service_id, _, _) = record
         tally = self._counted.get(service_id)
         if tally is None:

@@ -103,16 +103,16 @@ class AssignmentTracker:
         ]
         self._update_changed_objects({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
         self._needs.take_changes()
-        self._endpoints.take_changes(self._size_if_large)
+        self._endpoints.take_changes(self._task_count_if_large)
         self._finish_batch()
 
     def _finish_batch(self) -> None:
         self._faults.end_round()
         self._is_consistent = True
 
-    def _size_if_large(self, group: NetworkGroup) -> int:
+    def _task_count_if_large(self, group: NetworkGroup) -> int:
         with self._guard(kinds.SERVICE, group.service_id):
-            return self._threshold.size_if_large(self.snapshot, group)
+            return self._threshold.task_count_if_large(self.snapshot, group)
         return group.size
 
     def apply(self, snapshot: Snapshot, keys: Collection[Key] | None) -> AssignmentDiff | None:
@@ -146,7 +146,7 @@ class AssignmentTracker:
         self._update_changed_objects(touched, diff)
         if kinds.CLUSTER in touched:
             self._update_mesh(diff)
-        diff.networks, large = self._endpoints.take_changes(self._size_if_large)
+        diff.networks, large = self._endpoints.take_changes(self._task_count_if_large)
         self._send_networks(touched.get(kinds.NETWORK, ()), diff)
         moves = self._send_needed_objects(diff)
         self._send_samples(large, moves, diff)

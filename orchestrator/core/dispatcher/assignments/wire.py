@@ -69,7 +69,7 @@ def peer_key(node_id: str) -> Key:
     return Key(dispatcher.ASSIGNED_KIND_PEER, node_id)
 
 
-def other_key(type_: type[Message], id_: str) -> Key:
+def generic_object_key(type_: type[Message], id_: str) -> Key:
     """The key of an object whose type has no field of its own in `AssignedObject`."""
     return Key(dispatcher.ASSIGNED_KIND_OTHER, f"{type_.DESCRIPTOR.full_name}/{id_}")
 
@@ -79,7 +79,7 @@ def change_fragment(object_: dispatcher.AssignedObject) -> bytes:
     return _encode_field(_CHANGE_TAG, object_.SerializeToString())
 
 
-def other_fragment(message: Message, *, memory_only: bool) -> bytes:
+def generic_object_fragment(message: Message, *, memory_only: bool) -> bytes:
     """Serializes a new or changed object whose type has no field of its own in `AssignedObject`."""
     return change_fragment(dispatcher.AssignedObject(other=packed_any(message), memory_only=memory_only))
 
@@ -123,7 +123,7 @@ def removal_fragment(key: Key) -> bytes:
     return _encode_field(_REMOVAL_TAG, body)
 
 
-def messages(
+def serialize_manager_messages(
     fragments: Iterable[bytes], *, epoch: int, index: int, complete: bool, chunk_bytes: int = CHUNK_BYTES
 ) -> Iterator[bytes]:
     """The serialized `ManagerMessage`s that carry `fragments`. There is always at least one."""

@@ -81,7 +81,7 @@ class UnfitNodeDetector:
         for node in self._faulty_nodes[:MAX_JUDGED]:
             old = node.status.unfit if node.status.HasField("unfit") else None
             new = (
-                self._confirm_fault(snapshot, node, now, steady)
+                self._verdict_if_fault_has_lasted(snapshot, node, now, steady)
                 if old is None
                 else self._verdict_unless_recovered(node, now, steady)
             )
@@ -108,7 +108,9 @@ class UnfitNodeDetector:
         if not suspects:
             self._heard_at.clear()
 
-    def _confirm_fault(self, snapshot: Snapshot, node: Node, now: float, steady: float) -> Unfitness | None:
+    def _verdict_if_fault_has_lasted(
+        self, snapshot: Snapshot, node: Node, now: float, steady: float
+    ) -> Unfitness | None:
         """Returns the verdict that the node is unfit once its fault has lasted for ROUNDS rounds of heartbeats, else None."""
         fault, suspicion = (
             node.description.fault,
@@ -161,7 +163,7 @@ class UnfitNodeDetector:
         taken_out = self.nodes_out_of_service()
         if node.id in taken_out:
             return taken_out.index(node.id) >= len(snapshot.nodes) // 3
-        if 3 * len(self._faulty_nodes) > len(snapshot.nodes.ids_in(NODE_STATE_READY)) + len(taken_out):
+        if 3 * len(self._faulty_nodes) > len(snapshot.nodes.ids_in_state(NODE_STATE_READY)) + len(taken_out):
             return True
         if node.description.fault.kind != HostFault.KIND_TUNNELS:
             return False

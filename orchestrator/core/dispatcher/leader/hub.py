@@ -32,13 +32,13 @@ from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.fitness import UnfitNodeDetector
 from orchestrator.core.dispatcher.leader.leases import LeaseGranter, Reply
 from orchestrator.core.dispatcher.leader.nodes import (
-    Cloned,
-    Down,
+    AgentTooOld,
     FitnessVerdict,
+    NodeCloned,
+    NodeDown,
     NodeIntent,
+    NodeReady,
     PendingNodeChanges,
-    Ready,
-    Refused,
 )
 from orchestrator.core.dispatcher.leader.registry import SessionClaim, SessionRegistry
 from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodeDetector
@@ -118,7 +118,7 @@ class LeaderSide:
         suspects = {self._previous_leader} - {self._hub.node_id}
         unfit = [node.id for node in self._hub.snapshot.nodes if is_out_of_service(node)]
         self._liveness.set_first_deadlines(ready + unfit, suspects=suspects)
-        self._down = set(self._hub.snapshot.nodes.ids_in(types.NODE_STATE_DOWN)).difference(unfit)
+        self._down = set(self._hub.snapshot.nodes.ids_in_state(types.NODE_STATE_DOWN)).difference(unfit)
         for node_id in ready:
             self._acknowledgements.add_node(node_id, self._hub.assignments.index)
             self._expected[node_id] = now + self._liveness.period
@@ -163,7 +163,7 @@ class LeaderSide:
         index = self._hub.assignments.index
         affected = None if diff is None else diff.nodes_that_must_acknowledge()
         node_ids = snapshot.nodes.ids() if affected is None else affected
-        self._acknowledgements.record_change(node_ids, index, max(1, index - self._applied_index))
+        self._acknowledgements.require_acknowledgement(node_ids, index, max(1, index - self._applied_index))
         self._applied_index = index
         self._check_needed.beat()
         self._watermark_stale.set()
@@ -192,7 +192,7 @@ class LeaderSide:
             self._end_session(verdict.loser, end)
             if verdict.reason == dispatcher.SESSION_END_REASON_CLONED:
                 log.warning("node %s: %s", node_id, verdict.message)
-                self._queue_node_change(node_id, Cloned(verdict.message))
+                self._queue_node_change(node_id, NodeCloned(verdict.message))
         if not verdict.accepted:
             return
         self._liveness.record_heartbeat(node_id, self._hub.clock.monotonic(), via)
@@ -200,7 +200,7 @@ class LeaderSide:
         self._acknowledgements.add_node(node_id, self._hub.assignments.index)
         self._down.discard(node_id)
         self._leaving.discard(node_id)
-        self._queue_node_change(node_id, Ready(hello.boot_id, hello.description))
+        self._queue_node_change(node_id, NodeReady(hello.boot_id, hello.description))
 
     def agent_refused(self, node_id: str, version: str, feature_level: int) -> None:
         """Records the version of an agent that is too old, unless another host has the node's session.
@@ -209,7 +209,7 @@ class LeaderSide:
         """
         if self._registry.active_session(node_id) is None:
             self._liveness.record_refused_session(node_id)
-            self._queue_node_change(node_id, Refused(version, feature_level))
+            self._queue_node_change(node_id, AgentTooOld(version, feature_level))
 
     def unregister_session(self, node_id: str, session_id: str) -> None:
         """Records that a session has ended. The node is not declared down until it has been silent for too long."""
@@ -232,7 +232,7 @@ class LeaderSide:
         self._liveness.forget_node(node_id)
         self._acknowledgements.remove_node(node_id)
         self._watermark_stale.set()
-        self._queue_node_change(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT))
+        self._queue_node_change(node_id, NodeDown(NODE_LEFT, types.NODE_CAUSE_LEFT))
 
     def update_description(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
         """Queues the changed description of this session's node for the store.
@@ -243,10 +243,10 @@ class LeaderSide:
         if active is None or active.session_id != session_id:
             return
         if node_id in self._leaving:
-            self._queue_node_change(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT, description.used_volumes))
+            self._queue_node_change(node_id, NodeDown(NODE_LEFT, types.NODE_CAUSE_LEFT, description.used_volumes))
         else:
             self.record_heartbeat(node_id, active.via)
-            self._queue_node_change(node_id, Ready(active.boot_id, description))
+            self._queue_node_change(node_id, NodeReady(active.boot_id, description))
             self._descriptions_written[node_id] = self._intents_written
 
     def request_lease(self, node_id: str, session_id: str, request: int, reply: Reply) -> None:
@@ -271,7 +271,7 @@ class LeaderSide:
             self._acknowledgements.add_node(node_id, self._hub.assignments.index)
             node = self._hub.snapshot.nodes.get(node_id)
             if node is not None:
-                self._queue_node_change(node_id, Ready(active.boot_id, node.description))
+                self._queue_node_change(node_id, NodeReady(active.boot_id, node.description))
 
     def relay_opened(self, relay: RelayedManager) -> None:
         """Registers the connection of a follower. This replaces an older connection of the same follower."""
@@ -344,7 +344,7 @@ class LeaderSide:
                 for relay in self._relays.values():
                     relay.send_heartbeat(self.period, self._hub.clock.wall())
             self._watermark_stale.set()
-            may_rest = not late and self._has_nothing_pending() and self._liveness.skip_checks_until(next_beat)
+            may_rest = not late and self._has_nothing_pending() and self._liveness.try_skip_checks_until(next_beat)
             if not may_rest or await self._check_needed.within(next_beat - self._hub.clock.monotonic()):
                 await asyncio.sleep(aligned(TICK))
 
@@ -362,7 +362,7 @@ class LeaderSide:
             self._down.add(node_id)
             self._acknowledgements.remove_node(node_id)
             self._expected.pop(node_id, None)
-            self._queue_node_change(node_id, Down(why))
+            self._queue_node_change(node_id, NodeDown(why))
         for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
             del self._expected[node_id]
             self._acknowledgements.remove_node(node_id)

@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 type Reply = Callable[[dispatcher.Leases], None]
 
 
-def leased_volumes(snapshot: Snapshot, node_id: str) -> Sequence[str]:
+def volume_ids_to_lease(snapshot: Snapshot, node_id: str) -> Sequence[str]:
     """The ids of the volumes for which the node gets a lease: those with `failover` whose files in use are on this node.
 
     A volume that is moving away loses its lease, unless its tasks are still stopping (`keeps_lease`).
@@ -36,7 +36,7 @@ def leased_volumes(snapshot: Snapshot, node_id: str) -> Sequence[str]:
     )
 
 
-def leased_tasks(snapshot: Snapshot, node_id: str) -> Sequence[str]:
+def task_ids_to_lease(snapshot: Snapshot, node_id: str) -> Sequence[str]:
     """The ids of the node's tasks for which it gets a lease, the permission to keep them running."""
     return sorted(task.id for task in snapshot.tasks.on_node(node_id) if gets_lease(snapshot, task))
 
@@ -74,5 +74,5 @@ class LeaseGranter:
                 continue
             snapshot = self._snapshot()
             for node_id, (request, reply) in requests.items():
-                volume_ids, task_ids = leased_volumes(snapshot, node_id), leased_tasks(snapshot, node_id)
+                volume_ids, task_ids = volume_ids_to_lease(snapshot, node_id), task_ids_to_lease(snapshot, node_id)
                 reply(dispatcher.Leases(request=request, volume_ids=volume_ids, task_ids=task_ids))

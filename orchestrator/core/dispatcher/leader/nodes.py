@@ -20,7 +20,7 @@ from orchestrator.core.volumes.given_volumes import given_volumes_after_report
 
 
 @dataclass(frozen=True)
-class Ready:
+class NodeReady:
     """The pending change for a node whose agent has a session: it is ready, and has this description."""
 
     boot_id: str
@@ -28,7 +28,7 @@ class Ready:
 
 
 @dataclass(frozen=True)
-class Down:
+class NodeDown:
     """The pending change for a node that was silent for too long, or has left the swarm: it is down."""
 
     message: str
@@ -37,7 +37,7 @@ class Down:
 
 
 @dataclass(frozen=True)
-class Cloned:
+class NodeCloned:
     """The pending change for a node whose state directory two hosts use: its status gets this message."""
 
     message: str
@@ -52,34 +52,34 @@ class FitnessVerdict:
 
 
 @dataclass(frozen=True)
-class Refused:
+class AgentTooOld:
     """The pending change for a node whose agent is too old for a session: only its version is stored."""
 
     version: str
     feature_level: int
 
 
-NodeIntent = Ready | Down | Cloned | FitnessVerdict | Refused
+NodeIntent = NodeReady | NodeDown | NodeCloned | FitnessVerdict | AgentTooOld
 
 
 class PendingNodeChanges:
     """The changes of nodes that wait to be written to the store.
 
-    Each change is an *intent*. A node has at most one of each kind, and only the newer one of `Ready` and `Down`.
+    Each change is an *intent*. A node has at most one of each kind, and only the newer one of `NodeReady` and `NodeDown`.
     """
 
     def __init__(self) -> None:
-        self._states: dict[str, Ready | Down] = {}
-        self._clones: dict[str, Cloned] = {}
+        self._states: dict[str, NodeReady | NodeDown] = {}
+        self._clones: dict[str, NodeCloned] = {}
         self._verdicts: dict[str, FitnessVerdict] = {}
-        self._refusals: dict[str, Refused] = {}
+        self._refusals: dict[str, AgentTooOld] = {}
 
     def put(self, node_id: str, intent: NodeIntent) -> None:
-        if isinstance(intent, Cloned):
+        if isinstance(intent, NodeCloned):
             self._clones[node_id] = intent
         elif isinstance(intent, FitnessVerdict):
             self._verdicts[node_id] = intent
-        elif isinstance(intent, Refused):
+        elif isinstance(intent, AgentTooOld):
             self._refusals[node_id] = intent
         else:
             self._states[node_id] = intent
@@ -110,7 +110,7 @@ class PendingNodeChanges:
             if node is not None:
                 wanted = self._node_with_changes(node, now, snapshot.cluster or types.Cluster())
                 if _mesh_keys(wanted) - _mesh_keys(node):
-                    _drop_keys_of_other_nodes(wanted, owners())
+                    _drop_mesh_keys_used_by_other_nodes(wanted, owners())
                 if (given := given_volumes_after_report(snapshot, node, wanted)) is not None:
                     wanted.given.CopyFrom(given)
                 if wanted != node:
@@ -122,9 +122,9 @@ class PendingNodeChanges:
         if (refused := self._refusals.get(node.id)) is not None:
             wanted.description.engine_version, wanted.description.feature_level = refused.version, refused.feature_level
         match self._states.get(node.id):
-            case Ready() as ready:
+            case NodeReady() as ready:
                 _mark_ready(wanted, ready, now, cluster.restored_epoch)
-            case Down() as down:
+            case NodeDown() as down:
                 _mark_down(wanted, down)
         if (judged := self._verdicts.get(node.id)) is not None:
             wanted.status.ClearField("unfit")
@@ -138,7 +138,7 @@ class PendingNodeChanges:
         return wanted
 
 
-def _mark_ready(node: types.Node, ready: Ready, now: float, epoch: int) -> None:
+def _mark_ready(node: types.Node, ready: NodeReady, now: float, epoch: int) -> None:
     """Marks the node as ready, and stores its new description. It also records a change of its host name or address."""
     status, old_name, old_address = node.status, node.description.hostname, node.description.address
     if status.state != types.NODE_STATE_READY or status.boot_id != ready.boot_id:
@@ -153,7 +153,7 @@ def _mark_ready(node: types.Node, ready: Ready, now: float, epoch: int) -> None:
         status.moved_at.CopyFrom(timestamp(now))
 
 
-def _mark_down(node: types.Node, down: Down) -> None:
+def _mark_down(node: types.Node, down: NodeDown) -> None:
     """Marks the node as down. If its host had announced a shutdown, that becomes the cause."""
     if down.used_volumes is not None:
         node.description.ClearField("used_volumes")
@@ -175,7 +175,7 @@ def _node_ids_by_mesh_key(snapshot: Snapshot) -> dict[bytes, str]:
     return {key: node.id for node in snapshot.nodes for key in _mesh_keys(node)}
 
 
-def _drop_keys_of_other_nodes(node: types.Node, owners: dict[bytes, str]) -> None:
+def _drop_mesh_keys_used_by_other_nodes(node: types.Node, owners: dict[bytes, str]) -> None:
     """Removes the node's WireGuard keys that another node already uses, and adds its new keys to `owners`.
 
     WireGuard has one peer for each key, so a second node with that key would cut the first one off."""

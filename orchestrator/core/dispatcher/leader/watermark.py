@@ -61,7 +61,7 @@ class AcknowledgementTable:
         self._clear_pending(node_id)
         self._nodes.pop(node_id, None)
 
-    def record_change(self, node_ids: Iterable[str], index: int, entries: int = 1) -> None:
+    def require_acknowledgement(self, node_ids: Iterable[str], index: int, entries: int = 1) -> None:
         """Records that these nodes must apply a change of endpoints.
 
         The change is in one of the last `entries` log entries up to `index`.

@@ -33,7 +33,7 @@ BATCH_INTERVAL = 0.2  # seconds between two messages to the calling manager, at 
 MANAGER_TIMEOUT = 5.0  # seconds that another manager may be silent; waiting is faster than new connections
 
 
-def configured_few_nodes() -> int:
+def max_nodes_for_direct_calls() -> int:
     """The number of nodes up to which the API calls agents directly, instead of through their sessions."""
     text = os.environ.get(VARIABLE, "")
     if text and not text.isdecimal():
@@ -51,7 +51,7 @@ class SessionReads(SessionReadsServicer):
     hub: Dispatcher
     others: Callable[[], Iterable[grpc.aio.Channel]]
     is_barred: Callable[[Node], bool]
-    few: int = field(default_factory=configured_few_nodes)
+    few: int = field(default_factory=max_nodes_for_direct_calls)
 
     def __post_init__(self) -> None:
         self._local = LocalReads(self.hub.session_of, self.hub.clock)

@@ -167,9 +167,9 @@ class Outbox:
         if self._complete:
             epoch, index, fragments = self._make_complete()  # includes changes that arrive meanwhile
             self._complete, self._position, self._sent_watermark = False, (epoch, index), 0
-            yield from wire.messages(fragments, epoch=epoch, index=index, complete=True)
+            yield from wire.serialize_manager_messages(fragments, epoch=epoch, index=index, complete=True)
         elif self._changes:
             extras = dispatcher.Assignments(status_ack=self._acknowledged, same_endpoints=self._same_endpoints)
             (epoch, index), fragments = self._position, [*self._changes.values(), extras.SerializeToString()]
             self._changes, self._size, self._same_endpoints, self._acknowledged = {}, 0, True, 0
-            yield from wire.messages(fragments, epoch=epoch, index=index, complete=False)
+            yield from wire.serialize_manager_messages(fragments, epoch=epoch, index=index, complete=False)

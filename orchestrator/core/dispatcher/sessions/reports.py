@@ -25,10 +25,10 @@ def check_hello(hello: dispatcher.SessionHello) -> None:
         raise InvalidArgument(
             f"the agent's first message must have a boot id of 1 to {MAX_WORD} characters; this is a bug"
         )
-    check_description(hello.description)
+    shorten_and_check_description(hello.description)
 
 
-def check_description(description: types.NodeDescription) -> None:
+def shorten_and_check_description(description: types.NodeDescription) -> None:
     """Shortens a node's description in place. Raises InvalidArgument if it is malformed or still too large."""
     description.CopyFrom(fit_description(description))
     _drop_invalid_volumes(description)

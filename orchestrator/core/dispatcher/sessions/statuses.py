@@ -70,10 +70,10 @@ class StatusQueue:
                 f"{len(self._pending)} task statuses are still waiting to be committed on this manager; try again later"
             )
         for update in updates:
-            self._keep_newer_status(update.task_id, node_id, shorten_status(update.status))
+            self._queue_status_unless_outdated(update.task_id, node_id, shorten_status(update.status))
         self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
 
-    def _keep_newer_status(self, task_id: str, node_id: str, status: types.TaskStatus) -> None:
+    def _queue_status_unless_outdated(self, task_id: str, node_id: str, status: types.TaskStatus) -> None:
         known = self._pending.get((task_id, node_id))
         if known is None or known.state <= status.state:
             self._pending[task_id, node_id] = status
@@ -106,7 +106,7 @@ class StatusQueue:
         """Puts a batch that was not committed back into the queue. It does not replace newer statuses of the same tasks."""
         newer, self._pending = self._pending, batch.statuses
         for (task_id, node_id), status in newer.items():
-            self._keep_newer_status(task_id, node_id, status)
+            self._queue_status_unless_outdated(task_id, node_id, status)
         for reporter, sequence in batch.sequences.items():
             self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
 

@@ -70,7 +70,7 @@ def valid_credentials(snapshot: Snapshot, now: float) -> list[Credential]:
     return sorted(valid, key=lambda each: (seconds_of(each.expires_at), each.id))
 
 
-def add(snapshot: Snapshot, new: Credential, now: float) -> list[Change]:
+def store_credential_and_drop_expired(snapshot: Snapshot, new: Credential, now: float) -> list[Change]:
     """The changes that store a new credential, and remove expired ones.
 
     If the user would have more than MAX_PER_TYPE of this type, those that expire first are ended."""
@@ -139,7 +139,7 @@ def extend_session(credential: Credential, now: float) -> Credential:
     return longer
 
 
-def access_of_users(snapshot: Snapshot, now: float) -> dict[str, Access]:
+def credential_kinds_and_last_logins(snapshot: Snapshot, now: float) -> dict[str, Access]:
     """The valid kinds of credentials and the last login of each user, by user id. Leaves out users without credentials."""
     found = {}
     for user_id, own in _credentials_by_user(snapshot):

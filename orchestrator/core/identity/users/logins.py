@@ -47,7 +47,7 @@ def log_in_by_token(snapshot: Snapshot, presented: str, token: str, now: float) 
     user, credential = credentials.verify_token(snapshot, presented, now)
     if credential.type == Credential.INVITATION:
         session = new_credential(token, user, Credential.SESSION, now + IDLE_TIMEOUT, seconds_of(credential.ends_at))
-        changes = [credentials.end(credential), *credentials.add(snapshot, session, now)]
+        changes = [credentials.end(credential), *credentials.store_credential_and_drop_expired(snapshot, session, now)]
         return Login(user, session, token, changes, "invitation")
     session = credentials.credential_after_use(credential, now)
     how = "token" if session.type == Credential.TOKEN else ""
@@ -136,7 +136,9 @@ def log_in_by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: C
         )
     ends_at = now + (seconds_of(provider.spec.session_duration) or DAY)
     session = new_credential(token, user, Credential.SESSION, ends_at, ends_at)
-    return Login(user, session, token, [*created, *credentials.add(snapshot, session, now)], "oidc")
+    return Login(
+        user, session, token, [*created, *credentials.store_credential_and_drop_expired(snapshot, session, now)], "oidc"
+    )
 
 
 def _why_no_rights(provider: IdentityProvider, claims: Claims) -> str:
@@ -240,7 +242,13 @@ def log_in_job(snapshot: Snapshot, claims: Claims, token: str, now: float) -> Lo
     token = session_id + token[ID_LENGTH:]
     session = new_credential(token, user, Credential.JOB, now + JOB_VALIDITY)
     session.kept_until.CopyFrom(timestamp(claims["exp"] + HOUR))  # clocks differ
-    return Login(user, session, token, credentials.add(snapshot, session, now), f"job {claims['sub'][:200]}")
+    return Login(
+        user,
+        session,
+        token,
+        credentials.store_credential_and_drop_expired(snapshot, session, now),
+        f"job {claims['sub'][:200]}",
+    )
 
 
 def _hash_to_id(value: object) -> str:

@@ -38,7 +38,7 @@ def with_current_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
     return holding(peer, granted_rights(snapshot, user))
 
 
-def check_rights_are_current(peer: Peer, seconds_behind: float) -> None:
+def refuse_user_if_manager_is_stale(peer: Peer, seconds_behind: float) -> None:
     """Raises Unavailable for a user's call if this manager has had no leader for more than MAX_BEHIND seconds.
 
     The user's rights may have been removed in that time."""

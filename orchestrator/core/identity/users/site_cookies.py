@@ -66,7 +66,7 @@ def redeem_code(snapshot: Snapshot, request: RedeemSiteCodeRequest, now: float) 
     raise Unauthenticated("this login was used, has expired, or began in another browser; open the site again")
 
 
-def proxy_login(snapshot: Snapshot, session_id: str) -> ProxyLogin | None:
+def session_details_for_proxies(snapshot: Snapshot, session_id: str) -> ProxyLogin | None:
     """The user, teams and cookies of a session, for the proxies. The proxies check the expiry.
 
     None if the session has no cookies, or if its user is neither an administrator nor in a team."""

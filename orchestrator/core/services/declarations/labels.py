@@ -19,8 +19,8 @@ _SWITCHES = (SINGLETON_LABEL, DATABASE_LABEL, SNAPSHOT_LABEL)
 def check_boolean_labels(spec: ServiceSpec, known: ServiceSpec) -> None:
     """Raises InvalidArgument if a boolean label gets a value other than true or false, which would turn a protection off.
 
-    `known` is the stored spec, or empty. This is not among the checks of every change (`gate.admit`), because the rollback
-    of a stack must be able to restore any value."""
+    `known` is the stored spec, or empty. This is not among the checks of every change
+    (`gate.check_and_plan_service_change`), because the rollback of a stack must be able to restore any value."""
     for key in _SWITCHES:
         said = text_of(spec, key)
         if said != text_of(known, key) and said.lower() not in (*ON, *OFF):

@@ -23,7 +23,7 @@ from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan, BackupSet, BackupStatus, Cluster, Config, Secret, ServiceRevision, Volume
 
 from orchestrator.core.images import catalog
-from orchestrator.core.queries.restores import are_backups_being_restored
+from orchestrator.core.queries.restores import are_backups_needed_by_restore_or_clone
 from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.contents import node_yet_to_report_volumes
@@ -150,6 +150,6 @@ def repository_for_next_backup(snapshot: Snapshot, subject: Subject) -> BackupRe
     found.has_backups = subject.backup.stored_in == found.plan.target
     found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)
     found.kept_sets.extend(backups_exempt_from_retention(subject.backup, found.plan.target))
-    if are_backups_being_restored(snapshot, found.volume):
+    if are_backups_needed_by_restore_or_clone(snapshot, found.volume):
         found.plan.keep_last = MAX_KEPT
     return found

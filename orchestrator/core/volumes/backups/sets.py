@@ -96,7 +96,7 @@ def last_complete_set_at(volumes: Sequence[Volume], now: float) -> float:
 def due_backup_sets(snapshot: Snapshot, now: float) -> Iterator[DueBackupSet]:
     """The sets of volumes whose backup is due. `now` is the wall-clock time."""
     due = [each for each in _volumes_with_backup_target(snapshot) if backup_due_at(snapshot, each) <= now]
-    if not due and not any(map(_lacks_complete_backup_set, _volumes_with_backup_target(snapshot))):
+    if not due and not any(map(_was_last_backed_up_without_its_group, _volumes_with_backup_target(snapshot))):
         return
     for owner, volumes in backup_groups(snapshot):
         stack = owner.name if owner.is_stack else ""
@@ -106,7 +106,7 @@ def due_backup_sets(snapshot: Snapshot, now: float) -> Iterator[DueBackupSet]:
         is_partial = len(able) < len(volumes)
         has_recovered = (
             not is_partial
-            and any(map(_lacks_complete_backup_set, able))
+            and any(map(_was_last_backed_up_without_its_group, able))
             and not any(each.backup.problem for each in able)
         )
         if has_recovered or any(scheduled_backup_at(snapshot, each) <= now for each in able):
@@ -128,7 +128,7 @@ def _volumes_with_backup_target(snapshot: Snapshot) -> list[Volume]:
     return sorted(found, key=lambda volume: volume.spec.name)
 
 
-def _lacks_complete_backup_set(volume: Volume) -> bool:
+def _was_last_backed_up_without_its_group(volume: Volume) -> bool:
     """Whether the volume's newest backup was made without the rest of its group, so that a backup of all is due at once.
 
     False if the last attempt could back up the group's volumes only one by one (`set_problem`). The next attempt then waits

@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import BackupStatus, ReadBack
 from orchestrator.core.volumes.backups.read_back import PARTS, is_verification_due, store_verification_progress
 
 
-def record_backup(status: BackupStatus, interval: float, now: float) -> None:
+def record_backup_for_verification(status: BackupStatus, interval: float, now: float) -> None:
     """Records that a backup was just made. It becomes the next one to verify, unless another is being verified.
 
     `interval` is 0 if backups are not verified. The retention policy then protects none."""

@@ -29,7 +29,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, RouteCheck, VolumeSpec
 
-from orchestrator.core.objects.backups import volume_with_backups
+from orchestrator.core.objects.backups import find_volume_with_backup_plan
 from orchestrator.core.queries.clones import are_clone_volumes_filled
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, earliest, kinds
@@ -223,7 +223,7 @@ class CloneKeeper:
                 has_waited = True
                 await barrier.wait()
             elif not has_waited:  # a slow write would keep containers frozen
-                await self._add_report_line(stack.id, start + _copy_progress_text(progress))
+                await self._add_report_line(stack.id, start + _describe_copy_progress(progress))
 
         what = "Restoring the newest backup of" if stack.copy.from_backups else "Copying"
         await self._add_report_line(
@@ -242,7 +242,7 @@ class CloneKeeper:
             async with asyncio.timeout(REPORT_TIMEOUT):
                 while not all(self._node_reports_volume(node.id, each.name) for each in volumes):
                     await watch.next()
-                return start + _copy_result_text(made, self._now())
+                return start + _describe_copy_result(made, self._now())
         raise Unavailable(f'node "{node_name(node)}" has not confirmed the new volumes in time; check it and try again')
 
     async def _add_report_line(self, stack_id: str, line: str) -> None:
@@ -322,7 +322,9 @@ class CloneKeeper:
 
 
 def _backup_repository(snapshot: Snapshot, volume: stacks.StackCopy.Volume) -> BackupRepository:
-    return backup_repository(snapshot, volume_with_backups(snapshot, volume.source).spec.backups, volume.source)
+    return backup_repository(
+        snapshot, find_volume_with_backup_plan(snapshot, volume.source).spec.backups, volume.source
+    )
 
 
 def _next_expiry_or_schedule(stack: stacks.Stack, now: float) -> float | None:
@@ -346,12 +348,12 @@ def _add_report_lines(snapshot: Snapshot, stack: stacks.Stack, *lines: str) -> l
     return [Update(report) for report in reports]
 
 
-def _copy_progress_text(made: node_pb2.CloneVolumesResponse) -> str:
+def _describe_copy_progress(made: node_pb2.CloneVolumesResponse) -> str:
     copied = wording.memory(made.copied_bytes)
     return f"{copied} of {wording.memory(made.size_bytes)}" if made.size_bytes else f"{copied} so far"
 
 
-def _copy_result_text(made: node_pb2.CloneVolumesResponse, now: float) -> str:
+def _describe_copy_result(made: node_pb2.CloneVolumesResponse, now: float) -> str:
     size = wording.memory(made.size_bytes) + (" as reflinks" if made.shares_blocks else "")
     if made.HasField("contents_at"):
         return f"{size}, which is {wording.duration(max(0, round(now - seconds_of(made.contents_at))))} old"

@@ -59,7 +59,7 @@ def not_tried_lines(snapshot: Snapshot, rehearsal: Release) -> list[str]:
 def _untried_parts(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
     """Yields each part of the release that the rehearsal has not tried, in the form "what: why"."""
     state, specs = rehearsal.rehearsal, stages.new_specs(snapshot, rehearsal)
-    if not stages.check_commands(state.spec):
+    if not stages.commands_of_checks_by_service(state.spec):
         yield "the data and other pages: add a check to x-release"
     yield from _untried_services(rehearsal.stack, specs)
     if (clone := stack_named(snapshot, state.copy).copy).from_backups:

@@ -39,7 +39,7 @@ from orchestrator.stacks.model import Stack
 from orchestrator.validation.rehearsals import ANYWHERE, check_backups, check_destinations, check_schedule, check_size
 
 
-def prepare_stack(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> tuple[Stack, list[str]]:
+def check_and_isolate_stack(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> tuple[Stack, list[str]]:
     """Checks the deployment's options.
 
     Returns the stack to deploy, isolated if it is a clone, and warnings. Raises SwarmError."""
@@ -143,7 +143,7 @@ def _check_rehearsal_options(snapshot: Snapshot, request: DeployStackRequest, st
     name = stack.name
     if cron := request.scheduled.cron or request.policy.prove_backups:
         check_schedule(cron)
-        check_backups(name, stack.services, _volume_specs(snapshot, stack))
+        check_backups(name, stack.services, _declared_and_mounted_volume_specs(snapshot, stack))
     services = {spec.name for spec in stack.services}
     running = {service.spec.name for service in services_of(snapshot, name)}
     for spec in (request.rehearse, request.scheduled.spec, rehearsal_spec(request.policy)):
@@ -156,7 +156,7 @@ def _check_rehearsal_options(snapshot: Snapshot, request: DeployStackRequest, st
                 raise NotFound(f'x-release.checks: stack "{name}" has no service "{check.service[:80]}"')
 
 
-def _volume_specs(snapshot: Snapshot, stack: Stack) -> list[VolumeSpec]:
+def _declared_and_mounted_volume_specs(snapshot: Snapshot, stack: Stack) -> list[VolumeSpec]:
     mounted = {mount.source for spec in stack.services for mount in volume_mounts(spec.task)}
     return [*stack.volumes, *(each.spec for each in snapshot.table(kinds.VOLUME) if each.spec.name in mounted)]
 

@@ -85,7 +85,7 @@ def next_stage(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
     return None
 
 
-def check_commands(spec: stacks.RehearsalSpec) -> dict[str, list[str]]:
+def commands_of_checks_by_service(spec: stacks.RehearsalSpec) -> dict[str, list[str]]:
     """Returns the command of each check, by the short name of its service. `--rehearse-check` replaces those of the
     files."""
     if spec.check_service:
@@ -95,7 +95,7 @@ def check_commands(spec: stacks.RehearsalSpec) -> dict[str, list[str]]:
 
 def stage_commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict[str, list[str]]:
     """The restore commands or checks of a stage, by the short names of their services."""
-    state, checks = rehearsal.rehearsal, check_commands(rehearsal.rehearsal.spec)
+    state, checks = rehearsal.rehearsal, commands_of_checks_by_service(rehearsal.rehearsal.spec)
     previous = {spec.name.removeprefix(f"{rehearsal.stack}_"): spec for spec in previous_specs(snapshot, rehearsal)}
     if stage == Rehearsal.STAGE_RESTORE:
         return {name: list(spec.clone.restore.args) for name, spec in previous.items() if spec.clone.restore.args}
@@ -103,7 +103,10 @@ def stage_commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict
         return checks
     if stage == Rehearsal.STAGE_PREVIOUS_CHECK:
         earlier = (each.rehearsal for each in snapshot.releases.rehearsals_of(rehearsal.stack))
-        if any(each.released_as == state.previous and check_commands(each.spec) == checks for each in earlier):
+        if any(
+            each.released_as == state.previous and commands_of_checks_by_service(each.spec) == checks
+            for each in earlier
+        ):
             return {}  # the previous release has passed these checks
     return {name: command for name, command in checks.items() if name in previous and name not in state.failed_checks}
 
@@ -112,7 +115,7 @@ def failed_checks(snapshot: Snapshot, rehearsal: Release) -> dict[str, types.Tas
     """Returns the services whose checks have not completed in the current stage, each with the task of its check."""
     return {
         service: task
-        for service in check_commands(rehearsal.rehearsal.spec)
+        for service in commands_of_checks_by_service(rehearsal.rehearsal.spec)
         if (job := service_named(snapshot, _job_name(rehearsal, service)))
         for task in snapshot.tasks.of_service(job.id)
         if task.status.state != types.TASK_STATE_COMPLETE

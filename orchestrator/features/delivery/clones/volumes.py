@@ -64,7 +64,7 @@ def plan_clone_volumes(
     for service in services:
         _check_data_is_copyable(snapshot, service)
     originals = {own_name(name, clone.source, service.spec.name): service for service in services}
-    sources = _original_volumes(snapshot, name, clone, originals, specs)
+    sources = _original_volume_by_clone_volume(snapshot, name, clone, originals, specs)
     running = {own for own, service in originals.items() if current_replicas(service)}
     specs = [spec for spec in specs if replicas_of(spec) != 0 or spec.name not in running]
     mounted = _services_by_volume(specs, sources)
@@ -111,7 +111,7 @@ def _check_data_is_copyable(snapshot: Snapshot, service: types.Service) -> None:
         )
 
 
-def _original_volumes(
+def _original_volume_by_clone_volume(
     snapshot: Snapshot,
     name: str,
     clone: StackCopy,
@@ -130,11 +130,13 @@ def _original_volumes(
     for service_name, service in originals.items():
         clone_specs = [spec for spec in specs if spec.name == service_name]
         if clone_specs and not clone.from_backups:
-            sources |= {own(lost): other for lost, other in _substitute_volumes(snapshot, service, clone_specs)}
+            sources |= {
+                own(lost): other for lost, other in _substitutes_for_unready_volumes(snapshot, service, clone_specs)
+            }
     return sources
 
 
-def _substitute_volumes(
+def _substitutes_for_unready_volumes(
     snapshot: Snapshot, service: types.Service, clone_specs: Sequence[types.ServiceSpec]
 ) -> Iterator[tuple[str, str]]:
     """Yields pairs of volume names: the volume of a replica that is not ready, and the volume to copy in its place.

@@ -54,7 +54,7 @@ def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float
     history.record_manual_changes(now)
     stack = _with_failed_jobs_rerun(snapshot, stack)
     if any(map(is_hook, stack.services)) and not options.restores:
-        stack = _with_hooks(history, stack, options, now)
+        stack = _with_helm_hooks_prepared(history, stack, options, now)
     trial = _dry_run_release(snapshot, stack, options.new_release(), now, ids)
     if not options.restores:
         _check_replica_volumes_after_release(snapshot, stack, trial)
@@ -107,7 +107,7 @@ def _with_failed_jobs_rerun(snapshot: Snapshot, stack: Stack) -> Stack:
     return stack
 
 
-def _with_hooks(history: ReleaseHistory, stack: Stack, options: ReleaseOptions, now: float) -> Stack:
+def _with_helm_hooks_prepared(history: ReleaseHistory, stack: Stack, options: ReleaseOptions, now: float) -> Stack:
     """Returns a copy of `stack` with its Helm hooks prepared for this deployment.
 
     A deployment that replaces no tasks runs no hooks, and keeps the current start order of the services."""

@@ -34,7 +34,7 @@ from orchestrator.core.services.rollbacks import spec_after_rollback
 from orchestrator.core.services.verdicts import last_successful_revision_id
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_confirmed_stopped, is_healthy, is_live, is_unplaceable
-from orchestrator.features.delivery.releases.scope import protect_used_objects
+from orchestrator.features.delivery.releases.scope import protect_used_objects_from_pruning
 from orchestrator.stacks.model import Stack
 
 
@@ -47,7 +47,7 @@ def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Coll
     jobs = [service for service in services if active_job_task(before, service) is not None]
     if not jobs:
         return []
-    replaced = [service for service in services if _replaces_tasks_of(before, after, service)]
+    replaced = [service for service in services if _interrupts_tasks_of(before, after, service)]
     names = {service.spec.name for service in replaced}
     has_database = any(may_convert_data(before, service) for service in replaced)
     return [
@@ -57,7 +57,7 @@ def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Coll
     ]
 
 
-def _replaces_tasks_of(before: Snapshot, after: Snapshot, old: types.Service) -> bool:
+def _interrupts_tasks_of(before: Snapshot, after: Snapshot, old: types.Service) -> bool:
     new = after.services[old.id]
     is_run_ended = new.runs != old.runs  # by a rollback
     return (
@@ -164,14 +164,14 @@ def is_database_update_starting(snapshot: Snapshot, stack: Stack, *, is_late: bo
     return False
 
 
-def keep_database_versions(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
+def prevent_database_downgrades(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
     """Edits the rollback's `stack` so that each database keeps the version that last ran on its data.
 
     An older version may be unable to read that data. Returns a warning for each such database, by service name."""
     warnings = {}
     for spec, opened in _database_downgrades(snapshot, stack):
         spec.CopyFrom(with_task_spec_of(spec, opened))
-        protect_used_objects(snapshot, stack, spec)
+        protect_used_objects_from_pruning(snapshot, stack, spec)
         warnings[spec.name] = (
             f"{spec.name} keeps its new version ({opened.task.container.image}), because that may have converted its data;\n"
             "  to return to the old one anyway, deploy files that name it"

@@ -271,7 +271,7 @@ class DraftTransaction:
                 *warnings,
                 f"the update of service {new.spec.name} is still paused; correct it, or roll it back",
             ]
-        if new.spec == old.spec and not new.stopped and (found := self._task_counts.of(new)).abandoned:
+        if new.spec == old.spec and not new.stopped and (found := self._task_counter_before_draft.of(new)).abandoned:
             name = new.spec.name
             advice = swarmctl("service restart {}", name) if found.desired else swarmctl("service explain {}", name)
             lack = f"{found.running} of {found.expected} tasks running"
@@ -287,7 +287,7 @@ class DraftTransaction:
         return {key for revision in self.base.revisions for key in kinds.keys_used_by(revision.spec)}
 
     @cached_property
-    def _task_counts(self) -> TaskCounter:
+    def _task_counter_before_draft(self) -> TaskCounter:
         return TaskCounter(self.base)
 
     def _can_fall_back_to(self, old: types.Service) -> bool:

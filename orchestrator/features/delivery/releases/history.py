@@ -40,7 +40,7 @@ from orchestrator.features.delivery.releases.contents import capture_stack, diff
 from orchestrator.features.delivery.releases.outcomes import is_converged_and_stable
 from orchestrator.features.delivery.releases.scope import (
     describe_release,
-    protect_used_objects,
+    protect_used_objects_from_pruning,
     services_changed_by,
     services_in_later_releases,
     services_named_by,
@@ -132,7 +132,7 @@ class ReleaseHistory:
             stack.services.remove(spec)
             if good := next((each for each in source.contents.services if each.name == spec.name), None):
                 stack.services.append(deepcopy(good))
-                protect_used_objects(self.snapshot, stack, good)
+                protect_used_objects_from_pruning(self.snapshot, stack, good)
         return stack
 
     def add(self, release: Release, stack: Stack) -> Release:

@@ -19,7 +19,7 @@ from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.services.edits import MAX_NAMED, describe_edit, edits_by_commands_since, settings_changed_by
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.delivery.releases.contents import by_name, capture_stack
-from orchestrator.features.delivery.releases.scope import protect_used_objects
+from orchestrator.features.delivery.releases.scope import protect_used_objects_from_pruning
 from orchestrator.stacks.model import Kind, Stack
 
 _FILES: tuple[Kind, ...] = ("secret", "config")
@@ -61,7 +61,7 @@ class LaterEdits:
             return self.stack
         made = self._with_edited_settings_from(self._running, self.stack)
         for service in self._services:
-            protect_used_objects(self.snapshot, made, by_name(made, "service")[service.spec.name])
+            protect_used_objects_from_pruning(self.snapshot, made, by_name(made, "service")[service.spec.name])
         return made
 
     def stack_without_edits(self, written: Stack) -> Stack:

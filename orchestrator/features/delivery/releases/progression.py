@@ -16,7 +16,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.core.objects.snapshots import ask_for_volume_snapshots
+from orchestrator.core.objects.snapshots import request_snapshots_and_check_if_due
 from orchestrator.core.queries.clones import are_clone_volumes_filled, stack_named
 from orchestrator.core.queries.isolated_nodes import is_from_original_swarm
 from orchestrator.core.queries.roles import role_of
@@ -26,7 +26,7 @@ from orchestrator.features.delivery.releases.crashes import is_watched_for_crash
 from orchestrator.features.delivery.releases.data import (
     interrupted_jobs,
     is_database_update_starting,
-    keep_database_versions,
+    prevent_database_downgrades,
 )
 from orchestrator.features.delivery.releases.draft import DraftTransaction, ResourceStillHeld, TransactionFull
 from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end_release
@@ -125,7 +125,7 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
     stack, current = desired_stack(snapshot, release), current_objects(snapshot)
     is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, current)
     is_held = _supersede_if_overridden(history, release, stack) or _waits_for_earlier_release(history, release)
-    if is_held or not _try_to_keep_database_versions(history, release, stack, is_late=is_late):
+    if is_held or not _try_to_prevent_database_downgrades(history, release, stack, is_late=is_late):
         return []
     later = LaterEdits(snapshot, release, stack)
     stack = later.stack_with_edits()
@@ -146,7 +146,7 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
             return []
     if _waits_for_jobs(release, draft, [step.stored.spec.name for step in planned.pruned if step.kind == "service"]):
         return []
-    if ask_for_volume_snapshots(release, now):
+    if request_snapshots_and_check_if_due(release, now):
         return []
     release.CopyFrom(draft.release)
     if is_whole:
@@ -158,7 +158,7 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
             later.stack_without_edits(capture_stack(draft.snapshot, release.stack, without=pruned)),
             pruned,
         )
-        _record_service_roles(release, draft.snapshot)
+        _record_which_services_are_databases(release, draft.snapshot)
     return draft.changes
 
 
@@ -173,7 +173,7 @@ def _supersede_if_overridden(history: ReleaseHistory, release: Release, stack: S
     return bool(sentence)
 
 
-def _record_service_roles(release: Release, after: Snapshot) -> None:
+def _record_which_services_are_databases(release: Release, after: Snapshot) -> None:
     """Records for each changed service with a writable mount whether it is a database or an application. `stack deploy`
     shows that."""
     for service in release.services:
@@ -220,7 +220,9 @@ def _order_jobs_last(steps: Sequence[Step]) -> list[Step]:
     return sorted(steps, key=lambda step: isinstance(step, Update) and step.kind == "service" and is_job(step.spec))
 
 
-def _try_to_keep_database_versions(history: ReleaseHistory, release: Release, stack: Stack, *, is_late: bool) -> bool:
+def _try_to_prevent_database_downgrades(
+    history: ReleaseHistory, release: Release, stack: Stack, *, is_late: bool
+) -> bool:
     """If the release rolls back a failed deployment, edits `stack` so that no database returns to an older version.
 
     That applies only to databases whose new version has run on their data. Returns False if the release must wait, because
@@ -230,7 +232,7 @@ def _try_to_keep_database_versions(history: ReleaseHistory, release: Release, st
         return True
     if is_database_update_starting(history.snapshot, stack, is_late=is_late):
         return False
-    if warnings := keep_database_versions(history.snapshot, stack):
+    if warnings := prevent_database_downgrades(history.snapshot, stack):
         release.kept[:] = sorted({*release.kept, *warnings})
         release.warnings.extend(warnings.values())
         history.set_contents(release, stack)

@@ -42,7 +42,7 @@ def record_build_inputs(
                 stack.recipes[user.image_digest] = recipe[:_LENGTH]
 
 
-def keep_images_with_same_inputs(
+def clear_digests_built_from_same_inputs(
     stack: Stack, built: Mapping[str, str], spec: ServiceSpec, current: ServiceSpec
 ) -> None:
     """Clears each image digest in `spec` that was built from the same inputs as the image in `current`.

@@ -8,7 +8,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
 
 from orchestrator.core.controllers.runs import skip_run
-from orchestrator.core.queries.update_status import is_paused, set_update_status, was_rolled_back
+from orchestrator.core.queries.update_status import has_completed_automatic_rollback, is_paused, set_update_status
 from orchestrator.core.services.edits import edits_by_commands_since, settings_changed_by
 from orchestrator.core.services.undoing import UndoReason, undo_service_change
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, merge_changes
@@ -39,7 +39,7 @@ def convert_update_to_rollback(
             changes = [*(change for change in changes if not isinstance(change, Create)), *revisions]
         elif is_paused(old) and name not in release.kept and not any(map(_has_replaced_tasks, commands)):
             set_update_status(new, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=why.cause, reason=why.reason)
-        elif was_rolled_back(old) and why.cause == types.UPDATE_CAUSE_REQUEST:
+        elif has_completed_automatic_rollback(old) and why.cause == types.UPDATE_CAUSE_REQUEST:
             new.ClearField("update_status")  # the user has asked for the version that runs
         elif old.HasField("update_status"):
             new.update_status.CopyFrom(old.update_status)

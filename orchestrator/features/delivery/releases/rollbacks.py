@@ -33,7 +33,7 @@ from orchestrator.features.delivery.releases.left_data import describe_data_left
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.scope import (
     leave_services_unchanged,
-    protect_used_objects,
+    protect_used_objects_from_pruning,
     services_in_later_releases,
     services_named_by,
 )
@@ -87,8 +87,8 @@ def roll_back_failed_release(history: ReleaseHistory, failed: Release, error: Sw
     spared = _services_to_leave_alone(history, failed, services_named_by(failed))
     current = {service.spec.name for service in services_of(history.snapshot, history.name)}
     stack.services = [spec for spec in stack.services if spec.name in current or _removes_service(failed, spec.name)]
-    release.kept.extend(_keep_newer_working_versions(history, stack, spared, since))
-    _keep_objects_of_running_releases(history, failed, stack)
+    release.kept.extend(_spare_newer_working_versions(history, stack, spared, since))
+    _protect_objects_of_running_releases(history, failed, stack)
     end_release(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
     failed.undone_by = _add_rollback_release(history, release, stack, spared).number
 
@@ -105,7 +105,7 @@ def _has_changed_anything(snapshot: Snapshot, failed: Release, before: Release, 
     )
 
 
-def _keep_newer_working_versions(
+def _spare_newer_working_versions(
     history: ReleaseHistory, stack: Stack, spared: Collection[str], since: int
 ) -> Iterator[str]:
     """Edits the rollback's `stack` so that services keep working versions that are newer than the last successful release.
@@ -130,7 +130,7 @@ def _keep_newer_working_versions(
             continue
         if (spec := with_task_spec_of(specs.get(name, running[name]), ran.spec)) != specs.get(name):
             stack.services = [*(each for each in stack.services if each.name != name), spec]
-            protect_used_objects(snapshot, stack, spec)
+            protect_used_objects_from_pruning(snapshot, stack, spec)
             yield name
 
 
@@ -149,7 +149,7 @@ def undo_failed_rollback(
     for entry in rollback.services:
         if entry.name in broken and (worked := fallback_spec(snapshot, rollback, entry)):
             specs[entry.name].CopyFrom(worked)
-            protect_used_objects(snapshot, stack, worked)
+            protect_used_objects_from_pruning(snapshot, stack, worked)
             recovered.append(entry.name)
             release.warnings.append(
                 f"the rollback broke {entry.name}, so that service returns to its last working version"
@@ -183,7 +183,7 @@ def _removes_service(release: Release, name: str) -> bool:
     return all(spec.name != name for spec in release.contents.services)
 
 
-def _keep_objects_of_running_releases(history: ReleaseHistory, failed: Release, stack: Stack) -> None:
+def _protect_objects_of_running_releases(history: ReleaseHistory, failed: Release, stack: Stack) -> None:
     """Protects the networks, secrets and configs of releases that began before `failed` and still run.
 
     It marks them as external in the rollback's `stack`, so that the rollback does not remove them."""

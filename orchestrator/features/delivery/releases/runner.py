@@ -18,7 +18,7 @@ from swarm.concurrency.supervision import ROUTINE, Errors, Supervisor
 
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
-from orchestrator.core.store.threads import run_scan
+from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.features.delivery.releases.history import Commits, remove_unused_files_and_stacks
 from orchestrator.features.delivery.releases.progression import (
     RECHECK,
@@ -98,7 +98,7 @@ class ReleaseRunner:
                 return ReleaseStep([])
             with suppress(OutcomeUnknown, Unavailable):  # the managers have a problem, and the release has none
                 decide = partial(decide, release=release, now=self.clock.wall(), ids=self.ids)
-                step = await run_scan(snapshot, decide, about=release)
+                step = await run_scan_in_thread_if_large(snapshot, decide, about=release)
                 with acting_for(release.actor):
                     await self.commit(step.commits)
                 return step
@@ -114,7 +114,7 @@ class ReleaseRunner:
     async def write(self, decide: Callable[[Snapshot], Commits]) -> bool:
         """Takes the write lock, and commits the transactions that `decide` returns. Returns whether it wrote something."""
         async with self.writing:
-            commits = list(filter(None, await run_scan(self.store.snapshot(), decide)))
+            commits = list(filter(None, await run_scan_in_thread_if_large(self.store.snapshot(), decide)))
             await run_shielded(self.commit(commits))  # the first transaction may end the caller's job
             return bool(commits)
 
@@ -130,7 +130,7 @@ class ReleaseRunner:
         with self.store.changes(*watched) as watch:
             while True:
                 async with self.writing:
-                    decision = await run_scan(
+                    decision = await run_scan_in_thread_if_large(
                         self.store.snapshot(), partial(remove_unused_files_and_stacks, now=self.clock.wall())
                     )
                     with suppress(OutcomeUnknown, Unavailable):  # the next leader repeats it

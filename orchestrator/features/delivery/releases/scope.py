@@ -57,7 +57,7 @@ def desired_stack(snapshot: Snapshot, release: Release) -> Stack:
             if obj.meta.created_index > release.meta.created_index or (kind == "service" and obj.spec.name in taken):
                 stack.external.append((kind, obj.spec.name))
                 if kind == "service":
-                    protect_used_objects(snapshot, stack, obj.spec)
+                    protect_used_objects_from_pruning(snapshot, stack, obj.spec)
     return stack
 
 
@@ -71,10 +71,10 @@ def leave_services_unchanged(snapshot: Snapshot, stack: Stack, names: Collection
             newest = filter(None, (snapshot.table(kind).by_name(spec.name) for spec in specs))
             current = {obj.spec.name for obj in newest if (kind, obj.id) in used}
             specs[:] = [spec for spec in specs if spec.name not in current]
-        protect_used_objects(snapshot, stack, service.spec)
+        protect_used_objects_from_pruning(snapshot, stack, service.spec)
 
 
-def protect_used_objects(snapshot: Snapshot, stack: Stack, spec: ServiceSpec) -> None:
+def protect_used_objects_from_pruning(snapshot: Snapshot, stack: Stack, spec: ServiceSpec) -> None:
     """Keeps the networks, secrets and configs that `spec` uses from being pruned, by marking those that `stack` lacks as
     external."""
     for kind, name in _objects_used_by(snapshot, spec):

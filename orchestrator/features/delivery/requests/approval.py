@@ -74,7 +74,7 @@ def approve(
     commits: Commits = []
     try:
         is_to_rehearse = not (held.rehearsal.is_skipped or held.rehearsal.stage)
-        if is_to_rehearse and not unapproved_external_uses(snapshot, request, stack_of_release(snapshot, held)):
+        if is_to_rehearse and not unapproved_uses_outside_stack(snapshot, request, stack_of_release(snapshot, held)):
             rehearsal = Rehearsal(spec=held.rehearsal.spec)
             rehearsal.spec.leaves_data = True
             again = replace(candidates.release_options_of(held), rehearsal=rehearsal, steps=[line])
@@ -104,7 +104,7 @@ def reasons_to_wait_for_overwrite(request: StackRequest, changed: Sequence[str])
     return []
 
 
-def unapproved_external_uses(snapshot: Snapshot, request: StackRequest, stack: Stack) -> list[str]:
+def unapproved_uses_outside_stack(snapshot: Snapshot, request: StackRequest, stack: Stack) -> list[str]:
     """Lists what a Git push would newly use outside its own stack, such as a published port. An administrator must approve
     these.
 
@@ -144,7 +144,7 @@ def _release_or_await_approval(
         changed = services_changed_since_request(snapshot, request, stack, prune=bool(record.pruning))
         risks, uses = (
             [*risks, *reasons_to_wait_for_overwrite(request, changed)],
-            unapproved_external_uses(snapshot, request, stack),
+            unapproved_uses_outside_stack(snapshot, request, stack),
         )
         if risks or uses:  # a name that was free may have got an owner meanwhile
             hold_for_approval(snapshot, request, record, risks, uses)

@@ -34,7 +34,7 @@ from orchestrator.features.delivery.releases.policy import deploy_with_policy
 from orchestrator.features.delivery.requests.approval import (
     hold_for_approval,
     reasons_to_wait_for_overwrite,
-    unapproved_external_uses,
+    unapproved_uses_outside_stack,
 )
 from orchestrator.features.delivery.requests.bases import record_spec_checksums, services_changed_since_request
 from orchestrator.features.delivery.requests.ledger import RequestLedger
@@ -55,7 +55,7 @@ def deploy(
     trigger: StackRequest.Trigger.ValueType = StackRequest.TRIGGER_DEPLOY,
     empty: Collection[str] = (),
 ) -> SubmittedRelease:
-    """Begins the deployment of a stack that `clones.settings.prepare_stack` has returned. Raises SwarmError.
+    """Begins the deployment of a stack that `clones.settings.check_and_isolate_stack` has returned. Raises SwarmError.
 
     The result is a release, or the record of a rehearsal. An image update names the request that it retries in
     `options.request`. `empty` names the volumes that are known to have no files."""
@@ -122,7 +122,7 @@ def _begin_request(
     if may_wait and stack_named(snapshot, name).policy.rehearse and not asks_rehearsal:
         risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
     entry.ClearField("shown_uses")  # of an earlier attempt
-    uses = unapproved_external_uses(snapshot, entry, stack)
+    uses = unapproved_uses_outside_stack(snapshot, entry, stack)
     if not (made.is_new or risks or uses or request.rehearse.only):
         return made
     rehearses = asks_rehearsal and is_stack_in_use(snapshot, name, now, ids)

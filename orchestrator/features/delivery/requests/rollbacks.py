@@ -87,7 +87,7 @@ def roll_back(
     if target is None:
         made = nothing_rolled_back_result(snapshot, name)
     else:
-        options = _check_one_way_releases(history, target, options, is_allowed=crosses_one_way or dry_run)
+        options = _refuse_or_warn_of_one_way_release(history, target, options, is_allowed=crosses_one_way or dry_run)
         made = beginning.roll_back(history, target, options, now, dry_run=dry_run, empty=empty)
     if ledger.source.id and target:
         record_rollback(ledger.source, target.number)
@@ -124,7 +124,7 @@ def _choose_rollback_target(
     return _TargetChoice(joined or _default_rollback_target(history, now, undoes_last=undoes_last), undoes_last)
 
 
-def _check_one_way_releases(
+def _refuse_or_warn_of_one_way_release(
     history: ReleaseHistory, target: Release, options: ReleaseOptions, *, is_allowed: bool
 ) -> ReleaseOptions:
     """Raises FailedPrecondition if the rollback to `target` would undo a one-way release, unless that `is_allowed`.

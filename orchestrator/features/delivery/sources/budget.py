@@ -42,7 +42,7 @@ class Workspaces:
             self._enforce_disk_budget()
 
     @contextmanager
-    def waiting_for_deployment(self, workspace: SourceWorkspace) -> Iterator[None]:
+    def mark_as_queued(self, workspace: SourceWorkspace) -> Iterator[None]:
         """Marks the workspace as queued during the block, in which its deployment waits for its turn.
 
         No process may use the workspace in the block. It is emptied if the disk budget has no room for it."""

@@ -76,12 +76,12 @@ class SourceFollower:
         for source in snapshot.table(kinds.SOURCE):
             if source.spec.url:
                 polls = not (source.spec.paused or is_on_standby(snapshot.cluster))
-                keep = partial(self._run_source, source.id, source.spec.name, polls=polls)
+                keep = partial(self._follow_source_until_settings_change, source.id, source.spec.name, polls=polls)
                 yield ObjectJob(
                     f"source {source.spec.name}", keep, (source.id, _spec_without_generations(source), polls)
                 )
 
-    async def _run_source(self, source_id: str, name: str, *, polls: bool) -> None:
+    async def _follow_source_until_settings_change(self, source_id: str, name: str, *, polls: bool) -> None:
         """Follows one source. Returns when its settings change, so that the job begins again with the new ones.
 
         Without `polls`, as for a paused source, it only records the outcomes of the source's releases."""
@@ -194,7 +194,7 @@ class SourceFollower:
         workspace.has_checkout = bool(polled.tree)
         async with AsyncExitStack() as turn:
             for lock in (self._deployment_of[source.team_id], self._deployments):
-                with self.workspaces.waiting_for_deployment(workspace) if lock.locked() else nullcontext():
+                with self.workspaces.mark_as_queued(workspace) if lock.locked() else nullcontext():
                     await turn.enter_async_context(lock)
             started = await self._edit_source_and_requests(source.id, start)
             if not started or not _is_newest_deployment(started, deployment_id, SourceDeployment.BUILDING):

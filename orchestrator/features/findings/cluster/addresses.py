@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import Node
 
 from orchestrator.core.allocator.hosts import host_networks_of, parse_ipv4
 from orchestrator.core.queries.addresses import find_lost_address_problem
-from orchestrator.core.queries.advice import reported_advice
+from orchestrator.core.queries.advice import displayable_advice_from_node
 from orchestrator.core.store import Snapshot
 
 SILENCE_AFTER_MOVE = 600.0  # seconds from a change of the managers' addresses until a node that lost them is down
@@ -20,7 +20,7 @@ SILENCE_AFTER_MOVE = 600.0  # seconds from a change of the managers' addresses u
 def advice_for_lost_address(snapshot: Snapshot, node: Node) -> str:
     """The advice that a node reports when its host has lost its advertised address. Empty if it has that address."""
     lost = find_lost_address_problem(node)
-    return reported_advice(snapshot, node, lost.advice) if lost else ""
+    return displayable_advice_from_node(snapshot, node, lost.advice) if lost else ""
 
 
 def advice_for_changed_address(snapshot: Snapshot, node: Node) -> str:

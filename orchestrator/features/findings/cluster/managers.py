@@ -11,8 +11,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.consensus import ConsensusStatus
-from orchestrator.core.queries.advice import node_reference, node_references
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.advice import format_node_names, node_reference
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.members import why_quorum_needs_volume
@@ -85,14 +85,17 @@ def advice_for_unreachable_node(node: types.Node | None, now: float, silence: Si
 
 def advice_for_lost_host(snapshot: Snapshot, node_id: str) -> str:
     """The advice to replace or remove a node whose host is lost. The advice first names the volumes that would lose data."""
-    node, lost = node_references(snapshot, [node_id]), snapshot.nodes.get(node_id)
+    node, lost = format_node_names(snapshot, [node_id]), snapshot.nodes.get(node_id)
     found = [each for each in data_of_node(snapshot, lost) if each.must_leave] if lost is not None else []
     names = [each.name for each in found if each.services]
     idle = [each.name for each in found if not each.services and each.is_only_here]
     replace, remove = swarmctl("node replace {} HOST", node), swarmctl("node rm --force {}", node)
     commands = remove if idle else f"{replace}; or: {remove}"  # a replacement refuses until no such data is left
     if need := next(
-        filter(None, (why_quorum_needs_volume(snapshot, volume_named(snapshot, name)) for name in names)), ""
+        filter(
+            None, (why_quorum_needs_volume(snapshot, stored_volume_or_placeholder(snapshot, name)) for name in names)
+        ),
+        "",
     ):
         return f"{need}. To give up the data that only that host has in {some_of(names + idle)}: {remove}"
     data = "the data that only that host has"
@@ -100,7 +103,7 @@ def advice_for_lost_host(snapshot: Snapshot, node_id: str) -> str:
         data += f" in {some_of(idle)}"
     last_step = f"{'remove' if idle else 'replace or remove'} the node, and give up {data}: {commands}"
     if names:
-        fail_over = all(copy_that_takes_over(snapshot, volume_named(snapshot, name)) for name in names)
+        fail_over = all(copy_that_takes_over(snapshot, stored_volume_or_placeholder(snapshot, name)) for name in names)
         first = "wait for the failover of {}" if fail_over else "recover {} on another node"
         return f"first {first.format(some_of(names))}. Then {last_step}"
     return last_step if idle else commands

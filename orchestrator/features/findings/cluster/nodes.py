@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.controllers.losses import FLAP_THRESHOLD, FLAP_WINDOW
-from orchestrator.core.queries.advice import node_reference, reported_advice
+from orchestrator.core.queries.advice import displayable_advice_from_node, node_reference
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, stop_deadline, stopping_tasks_on
 from orchestrator.core.store import Snapshot, kinds
@@ -151,7 +151,7 @@ def _host_problem_findings(
             node_name(node),
             OpenKind(problem.kind),
             problem.problem + (", so it gets no new tasks" if full else ""),
-            reported_advice(snapshot, node, problem.advice),
+            displayable_advice_from_node(snapshot, node, problem.advice),
             severity=CRITICAL if full else NOTE if problem.kind in (MEMORY_RAN_OUT, NO_MEMORY_RESERVE) else WARNING,
             since=seconds_of(problem.since),
         )

@@ -15,7 +15,7 @@ from swarm.v1.control_pb2 import MeshProgress
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.controllers.mesh import nodes_behind_in_key_rotation
-from orchestrator.core.queries.advice import reported_advice
+from orchestrator.core.queries.advice import displayable_advice_from_node
 from orchestrator.core.queries.mesh_keys import cannot_encrypt, mesh_key_for_tasks
 from orchestrator.core.queries.task_networks import needs_ingress
 from orchestrator.core.queries.tunnels import has_ipv6_tunnel, has_wireguard_keys
@@ -59,7 +59,7 @@ def cannot_encrypt_finding(snapshot: Snapshot, node: types.Node) -> Finding | No
     if not node.description.mesh.error:
         return None
     reason, _, advice = node.description.mesh.error.partition("; ")
-    advice = reported_advice(snapshot, node, advice)
+    advice = displayable_advice_from_node(snapshot, node, advice)
     effect = (
         "cannot create its next key"
         if has_wireguard_keys(node)

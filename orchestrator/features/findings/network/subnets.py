@@ -20,7 +20,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
 
-def subnet_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def overlapping_subnet_findings(snapshot: Snapshot) -> Iterator[Finding]:
     of_hosts = host_networks_of(node for node in snapshot.nodes if node.status.state != types.NODE_STATE_DOWN)
     ranges = Ranges(of_hosts)
     for network in sorted(snapshot.networks, key=lambda one: one.spec.name):

@@ -11,14 +11,14 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
-from orchestrator.core.queries.advice import node_references
+from orchestrator.core.queries.advice import format_node_names
 from orchestrator.core.queries.floating import why_cannot_hold_floating_address
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.causes import caused_by, causes_if_down, causes_of_all
+from orchestrator.features.findings.causes import caused_by, causes_if_all_parts_explained, causes_if_down
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
 
 UNHELD: Kind = "address-unheld"
@@ -75,7 +75,9 @@ def _unheld_or_doubled_address_findings(
         advice = "a node needs a healthy proxy and keepalived to hold it; see the problems of the proxy nodes"
         yield finding("swarm", "", UNHELD, f"no node holds {addresses}", advice, severity=CRITICAL)
     elif not alive:
-        names = node_references(snapshot, (node.id for node in holders))
+        names = format_node_names(snapshot, (node.id for node in holders))
         problem = f"no node is known to hold {addresses}: {names} held it last, and is down"
         advice = f"bring back {names}; if only its swarmd is down, it still serves"
-        yield caused_by(causes_of_all(map(causes_if_down, holders)), finding("swarm", "", UNHELD, problem, advice))
+        yield caused_by(
+            causes_if_all_parts_explained(map(causes_if_down, holders)), finding("swarm", "", UNHELD, problem, advice)
+        )

@@ -19,12 +19,18 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding, FindingKey
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Cluster, HostProblem, Node
 
-from orchestrator.core.queries.advice import node_reference, node_references
+from orchestrator.core.queries.advice import format_node_names, node_reference
 from orchestrator.core.queries.proxies import could_worker_pose_as_proxy, proxy_nodes
-from orchestrator.core.queries.routes import closed_login_message, services_with_routes
+from orchestrator.core.queries.routes import login_without_console_message, services_with_routes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.causes import Causes, cause, caused_by, causes_if_down, causes_of_all
+from orchestrator.features.findings.causes import (
+    Causes,
+    cause,
+    caused_by,
+    causes_if_all_parts_explained,
+    causes_if_down,
+)
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Observed, finding
 from orchestrator.features.https.records import managed_dns_names
 
@@ -102,7 +108,7 @@ def dns_record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Find
 
 def _login_without_console_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for service in snapshot.services.routed():
-        if not service.stopped and (problem := closed_login_message(snapshot, service.spec)):
+        if not service.stopped and (problem := login_without_console_message(snapshot, service.spec)):
             yield finding("service", service.spec.name, "no-console", problem, ENABLE)
 
 
@@ -134,11 +140,11 @@ def missing_proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
     others = f"choose other nodes: {command_to_choose_proxies(snapshot)}"
     if selected:
         reason = "all proxy nodes are down"
-        advice = f"bring back {node_references(snapshot, (node.id for node in selected))}, or {others}"
+        advice = f"bring back {format_node_names(snapshot, (node.id for node in selected))}, or {others}"
     else:
         reason = f"no node meets {' and '.join(proxy.constraints or DEFAULT_CONSTRAINTS)}"
         can_label = any(parse_constraint(text).key.startswith("node.labels.") for text in proxy.constraints)
         label = f"label a node with `{swarmctl('node update --label-add KEY=VALUE NODE')}`, or "
         advice = label + others if can_label else others
     found = finding("swarm", "", "no-proxy", f"no node serves the domains: {reason}", advice, severity=CRITICAL)
-    yield caused_by(causes_of_all(map(causes_if_down, selected)), found)
+    yield caused_by(causes_if_all_parts_explained(map(causes_if_down, selected)), found)

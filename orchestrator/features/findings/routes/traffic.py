@@ -59,7 +59,7 @@ def failing_services(
         if known is not None and not any(task.revision_id in known.requests.blamed for task in tasks):
             known = None
         seen, newest = (_count_requests(tasks, each.services.get(service.id), now) for each in (traffic, recent))
-        if (failing := _update_failure_record(known, seen, now, still_fails=bool(newest.failed))) is not None:
+        if (failing := _updated_failure_record(known, seen, now, still_fails=bool(newest.failed))) is not None:
             found[service.id] = failing
     return found
 
@@ -80,7 +80,7 @@ def _count_requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: 
     )
 
 
-def _update_failure_record(
+def _updated_failure_record(
     known: FailingService | None, seen: RequestCounts, now: float, *, still_fails: bool
 ) -> FailingService | None:
     """Combines a service's previous record with its latest request counts. None if the service does not fail many requests."""

@@ -24,7 +24,7 @@ from orchestrator.core.services.databases import (
     rollback_endangers_data,
     runs_other_version_on_same_data,
 )
-from orchestrator.core.services.verdicts import crashing_release
+from orchestrator.core.services.verdicts import release_marked_as_crashing
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live, is_unplaceable
 from orchestrator.features.findings.finding import Observed, key_of
@@ -51,7 +51,7 @@ def add_release_advice(snapshot: Snapshot, findings: Iterable[Finding], observed
         if service is None or found.note or found.kind == "rolled-back":
             continue
         began = min(observed.dates.get(key_of(found), now), seconds_of(found.since) or now)
-        release = crashing_release(snapshot, service) if found.kind == "crashing" else None
+        release = release_marked_as_crashing(snapshot, service) if found.kind == "crashing" else None
         release = release or _recent_release_before(snapshot, service.spec.labels.get(STACK_LABEL, ""), began)
         if release is None or _may_be_caused_by_lost_host(snapshot, observed, service, release, began):
             continue
@@ -84,7 +84,7 @@ def _may_be_caused_by_lost_host(
 
     That is so if a host was lost between the release and the problem, is shutting down, or is down while a task of the
     stack finds no node. Any host is considered, because the stack may depend on other stacks."""
-    down = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_DOWN)]
+    down = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in_state(NODE_STATE_DOWN)]
     lost_at = (*observed.lost_at, *(seconds_of(node.status.since) for node in down))
     if any(
         seconds_of(release.meta.created_at) - HOST_LOSS_RECOVERY_TIME <= at <= began + HOST_LOSS_DETECTION_TIME

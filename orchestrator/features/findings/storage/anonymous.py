@@ -12,7 +12,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Service, Task, Volume
 
 from orchestrator.core.queries.advice import node_reference, origin_of_settings
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.services.update_defaults import would_start_first
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
@@ -87,7 +87,10 @@ def _abandoned_volume_findings(
     for name, owner in sorted(anonymous_volumes(node).items()):
         if owner.service_id != service.id or name not in with_files or is_superseded_volume(name):
             continue
-        tasks, home = snapshot.tasks.in_slot(service.id, owner.slot or node.id), volume_named(snapshot, name).home
+        tasks, home = (
+            snapshot.tasks.in_slot(service.id, owner.slot or node.id),
+            stored_volume_or_placeholder(snapshot, name).home,
+        )
         if home.node_id in ("", node.id) and not _is_volume_needed(snapshot, name, tasks):
             yield _abandoned_volume_finding(snapshot, service, node, name, _mount_target_of(name, tasks))
 
@@ -150,7 +153,11 @@ def _abandoned_volume_finding(snapshot: Snapshot, service: Service, node: Node, 
 
 def _advice_to_use_older_files(snapshot: Snapshot, name: str) -> str:
     """The advice to use older files that a move of the volume left on a reachable node. Empty if there are none."""
-    found = sort_newest_first(known_contents(snapshot, name)) if volume_named(snapshot, name).home.node_id else []
+    found = (
+        sort_newest_first(known_contents(snapshot, name))
+        if stored_volume_or_placeholder(snapshot, name).home.node_id
+        else []
+    )
     for each in found:
         if each.node is not None and each.is_reachable and not each.is_empty:
             promote = swarmctl("volume promote --node {} {}", node_reference(snapshot, each.node), name)

@@ -20,7 +20,7 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import untrusted_node_ids
-from orchestrator.core.volumes.primary_nodes import CompleteCopy, copies_of, is_primary_lost, volume_report_of
+from orchestrator.core.volumes.primary_nodes import CompleteCopy, complete_copies_of, is_primary_lost, volume_report_of
 from orchestrator.features.findings.finding import NOTE, STEP, WARNING, finding
 
 MENTIONED_FOR = 86400.0  # seconds for which a repaired difference is mentioned
@@ -43,7 +43,9 @@ def copy_checksum_findings(snapshot: Snapshot, now: float, faults: Faults = STRI
             yield from _differing_file_findings(snapshot, volume, now)
             if not is_primary_lost(snapshot, volume):
                 copies = [
-                    each for each in copies_of(snapshot, volume) if each.held.generation == volume.home.generation
+                    each
+                    for each in complete_copies_of(snapshot, volume)
+                    if each.held.generation == volume.home.generation
                 ]
                 yield from _unreadable_file_findings(snapshot, volume, copies)
                 yield from _overdue_comparison_findings(snapshot, volume, copies, now)
@@ -59,7 +61,7 @@ def holds_files_replaced_by_repair(snapshot: Snapshot, used: UsedVolume) -> bool
 
 def _checksum_results(snapshot: Snapshot, volume: Volume) -> Iterator[_ChecksumResult]:
     """Yields the comparison result of each copy, including a former copy whose node has since become the primary node."""
-    name, holders = volume.spec.name, {copy.node.id for copy in copies_of(snapshot, volume)}
+    name, holders = volume.spec.name, {copy.node.id for copy in complete_copies_of(snapshot, volume)}
     ignored = untrusted_node_ids(snapshot, name)
     nodes = {
         each.id: each

@@ -9,7 +9,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Volume
 
 from orchestrator.core.queries.advice import node_reference
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.core.volumes.contents import contents_reported_by, nodes_reporting_volume, untrusted_node_ids
@@ -26,7 +26,11 @@ def ignored_contents_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for name in sorted({name for node in snapshot.nodes for name in reported_volumes(node)}):
         ignored = (snapshot.nodes[id_] for id_ in untrusted_node_ids(snapshot, name))
         nodes = [node for node in ignored if _may_have_unique_files(snapshot, node, name)]
-        if nodes and (service := next(services_using_volume(snapshot, volume := volume_named(snapshot, name)), None)):
+        if nodes and (
+            service := next(
+                services_using_volume(snapshot, volume := stored_volume_or_placeholder(snapshot, name)), None
+            )
+        ):
             shown, first = some_of(sorted(map(node_name, nodes))), min(nodes, key=node_name)
             use = _commands_to_use_files_of_node(snapshot, volume, first)
             discard = f"to discard them: {swarmctl('volume rm --node {} {}', node_reference(snapshot, first), name)}"
@@ -48,7 +52,7 @@ def _may_have_unique_files(snapshot: Snapshot, node: Node, name: str) -> bool:
     """Whether the node may have files that the volume in use lacks.
 
     A mere replica of the volume has none, unless the volume's own node is lost, or it is unclear which files are newest."""
-    volume = volume_named(snapshot, name)
+    volume = stored_volume_or_placeholder(snapshot, name)
     is_in_order = bool(volume.home.node_id) and not volume.home.conflict and not is_primary_lost(snapshot, volume)
     return not all(
         each.is_empty or (is_in_order and not each.is_own and each.contents.volume_id == volume.id)

@@ -12,12 +12,12 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service
 
 from orchestrator.core.queries.quorums import QuorumMember, all_quorums, has_majority, majority_of, members_of_quorum
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.volumes.members import volumes_written_by_quorum
 from orchestrator.core.volumes.waits import remedy_of
-from orchestrator.features.findings.causes import caused_by, causes_if_down, causes_of_all
+from orchestrator.features.findings.causes import caused_by, causes_if_all_parts_explained, causes_if_down
 from orchestrator.features.findings.finding import CRITICAL, WARNING, finding
 
 _MISSING_TASK_KINDS = (
@@ -46,7 +46,9 @@ def lost_majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
         )
         advice = _advice_to_regain_majority(snapshot, quorum, missing)
         found = finding("service", members[0].service.spec.name, "no-majority", problem, advice, severity=CRITICAL)
-        yield caused_by(causes_of_all(causes_if_down(snapshot.nodes.get(each.node_id)) for each in missing), found)
+        yield caused_by(
+            causes_if_all_parts_explained(causes_if_down(snapshot.nodes.get(each.node_id)) for each in missing), found
+        )
 
 
 def _has_lost_majority(members: Sequence[QuorumMember]) -> bool:
@@ -60,7 +62,7 @@ def _advice_to_regain_majority(snapshot: Snapshot, quorum: Quorum, missing: Sequ
     if not any(_waits_for_data(each) or _is_on_lost_node(snapshot, each) for each in missing):
         return swarmctl("service ps {}", sorted({each.service.spec.name for each in missing}))
     advice = "bring their nodes back, because an empty member cannot join without a majority. If their data is lost, "
-    volumes = [volume_named(snapshot, name) for name in volumes_written_by_quorum(snapshot, quorum)]
+    volumes = [stored_volume_or_placeholder(snapshot, name) for name in volumes_written_by_quorum(snapshot, quorum)]
     if quorum.is_in_stack and volumes and all(each.backup.HasField("contents_at") for each in volumes):
         restore = swarmctl("stack restore {}", quorum.owner)
         return f"{advice}return the whole stack to its last backups, and lose all later writes: {restore}"

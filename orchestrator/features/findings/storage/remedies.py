@@ -27,21 +27,21 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.volumes.contents import (
     VolumeContents,
-    conflict_on,
+    contents_conflict_on_node,
     contents_on_node,
     known_contents,
     sort_newest_first,
 )
 from orchestrator.core.volumes.dependents import describe_dependents_at_risk
-from orchestrator.core.volumes.members import cluster_members_of, may_belong_to_cluster_member, quorum_using
+from orchestrator.core.volumes.members import cluster_members_of, may_belong_to_cluster_member, quorum_writing_to
 from orchestrator.core.volumes.primary_nodes import (
     commands_to_allow_node_for_volume,
-    copies_of,
-    copies_to_avoid,
+    complete_copies_of,
     default_copy_to_promote,
     is_primary_lost,
     origin_of_constraints,
     services_using_volume,
+    slightly_newer_copies_with_wrong_files,
     volume_report_of,
 )
 
@@ -80,7 +80,7 @@ def volume_recovery_commands(snapshot: Snapshot, volume: Volume) -> str:
 
     The text before them says what they lose."""
     found = sort_newest_first(known_contents(snapshot, volume.spec.name))
-    if quorum_using(snapshot, volume):
+    if quorum_writing_to(snapshot, volume):
         return _recovery_for_quorum_member(snapshot, volume, found)
     found = _sort_candidates_for_advice(snapshot, volume, found)
     unpin = commands_to_unpin(
@@ -109,7 +109,12 @@ def _sort_candidates_for_advice(
     if runs_despite_newer_backup(snapshot, volume):
         ordered.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
     if default := default_copy_to_promote(snapshot, volume):
-        avoided = {each.node.id for each in copies_to_avoid(snapshot, volume, default, copies_of(snapshot, volume))}
+        avoided = {
+            each.node.id
+            for each in slightly_newer_copies_with_wrong_files(
+                snapshot, volume, default, complete_copies_of(snapshot, volume)
+            )
+        }
         ordered.sort(key=lambda each: not each.is_own and each.node_id in avoided)
     return ordered
 
@@ -221,7 +226,7 @@ def runs_despite_newer_backup(snapshot: Snapshot, volume: Volume) -> bool:
     False if it is lost, or has a conflict that stops its tasks."""
     if is_primary_lost(snapshot, volume):
         return False
-    conflict = conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id])
+    conflict = contents_conflict_on_node(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id])
     if conflict is None or conflict.stops_tasks or conflict.may_be_late_report:
         return False
     users = {service.id for service in services_using_volume(snapshot, volume)}

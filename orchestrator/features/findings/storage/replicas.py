@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.core.queries.advice import node_reference, origin_of_settings
 from orchestrator.core.queries.replica_volumes import VolumeSharing, volume_sharing_of, volumes_written_by_all_replicas
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.store.tables import node_name
@@ -51,7 +51,7 @@ def _volumes_meant_to_be_shared(snapshot: Snapshot, service: Service) -> list[st
     names = [
         name
         for name in volumes_written_by_all_replicas(snapshot, spec)
-        if not has_primary(volume_named(snapshot, name))
+        if not has_primary(stored_volume_or_placeholder(snapshot, name))
     ]
     if not names or asks_for_own_volumes(spec):
         return []
@@ -77,7 +77,11 @@ def _advice_to_share_or_separate_volumes(
 ) -> str:
     kept, other = (node_reference(snapshot, node) for node in nodes[:2])
     users = sorted(
-        {each.spec.name for name in names for each in services_using_volume(snapshot, volume_named(snapshot, name))}
+        {
+            each.spec.name
+            for name in names
+            for each in services_using_volume(snapshot, stored_volume_or_placeholder(snapshot, name))
+        }
     )
     promotions = (swarmctl("volume promote --own --node {} {}", kept, name) for name in names)
     join = " && ".join((swarmctl("service stop {}", users), *promotions, swarmctl("service start {}", users)))

@@ -12,11 +12,11 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Volume, VolumeRoom, VolumeSpec
 
 from orchestrator.core.queries.advice import node_reference
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import nodes_reporting_volume
-from orchestrator.core.volumes.primary_nodes import copies_of, services_using_volume
+from orchestrator.core.volumes.primary_nodes import complete_copies_of, services_using_volume
 from orchestrator.features.findings.finding import NOTE, finding
 
 
@@ -28,7 +28,7 @@ def disk_space_finding(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> 
     holders = [primary] if primary else list(nodes_reporting_volume(snapshot, spec.name))
     if len(holders) != 1:
         return None
-    (holder,), copied = holders, {copy.node.id for copy in copies_of(snapshot, volume)}
+    (holder,), copied = holders, {copy.node.id for copy in complete_copies_of(snapshot, volume)}
     awaiting = filter(None, map(snapshot.nodes.get, sorted(set(copy_holders(volume)) - copied - {holder.id})))
     needs = [(holder, "a backup")] if spec.backups.target else []
     needs += [(node, "its copy") for node in awaiting if spec.copies.count or node.id == volume.home.next_node_id]
@@ -51,7 +51,7 @@ def disk_space_finding(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> 
 def disk_space_warnings(snapshot: Snapshot, specs: Iterable[VolumeSpec]) -> Iterator[str]:
     """Yields the warnings for a deployment of these volumes, if their backups or copies would lack disk space."""
     for spec in specs:
-        if lack := disk_space_finding(snapshot, volume_named(snapshot, spec.name), spec):
+        if lack := disk_space_finding(snapshot, stored_volume_or_placeholder(snapshot, spec.name), spec):
             yield f'volume "{spec.name}" {lack.problem}; {lack.advice}'
 
 

@@ -21,21 +21,26 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.core.queries.advice import node_reference, node_references, origin_of_settings
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.advice import format_node_names, node_reference, origin_of_settings
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import conflict_on, contents_on_node, known_contents, nodes_reporting_volume
+from orchestrator.core.volumes.contents import (
+    contents_conflict_on_node,
+    contents_on_node,
+    known_contents,
+    nodes_reporting_volume,
+)
 from orchestrator.core.volumes.copies import can_receive_volume, copy_node_awaited_until
 from orchestrator.core.volumes.failover import copy_for_failover
 from orchestrator.core.volumes.leftovers import leftovers_of
-from orchestrator.core.volumes.members import quorum_using
+from orchestrator.core.volumes.members import quorum_writing_to
 from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
     best_reachable_copy,
     commands_to_allow_node_for_volume,
-    copies_of,
+    complete_copies_of,
     default_copy_to_promote,
     describe_lost_primary,
     is_missing_on_primary,
@@ -50,9 +55,9 @@ from orchestrator.core.volumes.waits import describe_competing_contents
 from orchestrator.features.findings.causes import (
     Causes,
     caused_by,
+    causes_if_all_parts_explained,
     causes_if_down,
     causes_if_down_or_full,
-    causes_of_all,
 )
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
 from orchestrator.features.findings.storage.anonymous import lost_anonymous_volume_findings
@@ -98,7 +103,7 @@ def _findings_of_volume(snapshot: Snapshot, volume: types.Volume, now: float) ->
     if problem or not volume.home.node_id:
         return
     if volume.home.next_node_id:
-        yield _moving_finding(snapshot, volume)
+        yield _moving_volume_finding(snapshot, volume)
     if volume.spec.copies.count and (
         found := _late_copies_finding(snapshot, volume, now) or _unusable_copies_finding(snapshot, volume)
     ):
@@ -127,7 +132,7 @@ def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume, now: floa
         problem += "; its tasks keep running, but no new one can start"
         advice = f"if another swarm uses {volume.spec.backups.target}, turn its backups off. Then {advice}"
     found = finding("volume", name, _CONFLICT, problem, advice, severity=CRITICAL)
-    return found if primary is not None else add_quorum_state(snapshot, quorum_using(snapshot, volume), found)
+    return found if primary is not None else add_quorum_state(snapshot, quorum_writing_to(snapshot, volume), found)
 
 
 def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
@@ -139,7 +144,7 @@ def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
 
 def _describe_conflict(snapshot: Snapshot, volume: types.Volume) -> str:
     if (primary := snapshot.nodes.get(volume.home.node_id)) is not None:
-        return str(conflict_on(snapshot, volume.spec.name, primary) or "")
+        return str(contents_conflict_on_node(snapshot, volume.spec.name, primary) or "")
     return describe_competing_contents(snapshot, volume) if has_primary(volume) else ""
 
 
@@ -188,7 +193,7 @@ def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
     severity = CRITICAL if copy is None else WARNING
     found = finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
     caused_by(() if gone else causes_if_down(primary), found, short_problem=short, needs_advice=not short)
-    return add_quorum_state(snapshot, quorum_using(snapshot, volume), found)
+    return add_quorum_state(snapshot, quorum_writing_to(snapshot, volume), found)
 
 
 def _describe_imminent_failover(copy: CompleteCopy, seconds_left: float) -> str:
@@ -201,10 +206,10 @@ def _describe_imminent_failover(copy: CompleteCopy, seconds_left: float) -> str:
     return f"fails over to {node_name(copy.node)} {when}, with its copy of {_format_copy_time(copy)}"
 
 
-def _moving_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
+def _moving_volume_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
     source, target = map(snapshot.nodes.name_of, (volume.home.node_id, volume.home.next_node_id))
     problem, node = _last_copy_error(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
-    here = node_references(snapshot, [volume.home.node_id])
+    here = format_node_names(snapshot, [volume.home.node_id])
     back, held = swarmctl("volume move {} {}", volume.spec.name, here), volume_report_of(node, volume)
     moves = f"moves from {source} to {target}"
     if held.compared_bytes and held.size_bytes and not held.compared_with and not volume.home.HasField("leaving_since"):
@@ -225,7 +230,7 @@ def _moving_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
 def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
     """The finding for a volume that has too few recent copies, or whose last copy failed. Otherwise None."""
     max_age = max(LATE, 5 * seconds_of(volume.spec.copies.every))
-    wanted, copies = volume.spec.copies.count, copies_of(snapshot, volume)
+    wanted, copies = volume.spec.copies.count, complete_copies_of(snapshot, volume)
     recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < max_age]
     age, problem = now - seconds_of(volume.home.since), _last_copy_error(snapshot, volume)
     remedy, causes = _advice_after_failed_copy(snapshot, volume, now), _causes_of_late_copies(snapshot, volume, recent)
@@ -255,7 +260,7 @@ def _causes_of_late_copies(snapshot: Snapshot, volume: types.Volume, recent: Seq
     Empty if a healthy node lacks a recent copy too, because these findings then do not explain everything."""
     healthy = {copy.node.id for copy in recent if can_receive_volume(copy.node)}
     others = (snapshot.nodes.get(copy.node_id) for copy in volume.copies if copy.node_id not in healthy)
-    return causes_of_all(map(causes_if_down_or_full, others))
+    return causes_if_all_parts_explained(map(causes_if_down_or_full, others))
 
 
 def slow_copies_finding(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCopies) -> Finding | None:
@@ -274,7 +279,7 @@ def slow_copies_finding(snapshot: Snapshot, volume: types.Volume, copies: types.
 def copy_interval_warnings(snapshot: Snapshot, specs: Iterable[types.VolumeSpec]) -> Iterator[str]:
     """Yields a deployment's warning for each volume that cannot be copied as often as its spec asks."""
     for spec in specs:
-        if slow := slow_copies_finding(snapshot, volume_named(snapshot, spec.name), spec.copies):
+        if slow := slow_copies_finding(snapshot, stored_volume_or_placeholder(snapshot, spec.name), spec.copies):
             yield f'volume "{spec.name}" {slow.problem}; {slow.advice}'
 
 
@@ -295,7 +300,7 @@ def _unusable_copies_finding(snapshot: Snapshot, volume: types.Volume) -> Findin
     copy = best_reachable_copy(snapshot, volume)
     if copy is not None and (other := uncopied_sibling_volume(snapshot, volume, copy.node)):
         problem = f"has a copy, but its tasks also need the volume {other}, which has none"
-        advice = command_to_set_copies(snapshot, volume_named(snapshot, other), 1)
+        advice = command_to_set_copies(snapshot, stored_volume_or_placeholder(snapshot, other), 1)
         return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
     if copy is None or not (allow := commands_to_allow_node_for_volume(snapshot, volume, copy.node)):
         return None
@@ -369,7 +374,9 @@ def files_on_other_nodes_findings(snapshot: Snapshot, name: str, node_id: str) -
             what = "older" if is_older else "may have writes of its own"
             if is_older and other is not None and not other.contents.compared:
                 is_older, what = False, "older, but not compared with the volume"
-            if relation is Relation.SUPERSEDED and quorum_using(snapshot, volume_named(snapshot, name)):
+            if relation is Relation.SUPERSEDED and quorum_writing_to(
+                snapshot, stored_volume_or_placeholder(snapshot, name)
+            ):
                 is_older, what = True, "given up when the member was replaced"
             shown.append(f"{node_name(node)} ({what}, {_describe_last_use(node, used)}{_format_size(used, ', {}')})")
             if is_older:

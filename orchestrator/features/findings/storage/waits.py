@@ -31,8 +31,8 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.queries.advice import node_reference, origin_of_settings
-from orchestrator.core.queries.pods import planned_pod_revision
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.pods import revision_with_all_sidecars
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.dependents import describe_dependents_at_risk
 from orchestrator.core.volumes.directories import (
@@ -40,7 +40,7 @@ from orchestrator.core.volumes.directories import (
     directories_pinning_service,
     directories_pinning_task,
 )
-from orchestrator.core.volumes.members import may_belong_to_cluster_member, quorum_using
+from orchestrator.core.volumes.members import may_belong_to_cluster_member, quorum_writing_to
 from orchestrator.core.volumes.primary_nodes import (
     command_to_allow_node,
     has_templated_mounts,
@@ -75,7 +75,7 @@ def advice_for_waiting_task(snapshot: Snapshot, task: Task) -> str:
         return _MISSING_PATH_ADVICE
     if (remedy := remedy_of(task)) is None:
         return ""
-    pod = planned_pod_revision(snapshot, task)
+    pod = revision_with_all_sidecars(snapshot, task)
     return advice_for_data_wait(snapshot, task, pod.spec.task if pod else TaskSpec(), remedy)
 
 
@@ -111,7 +111,8 @@ def advice_for_data_wait(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy:
             commands = _commands_if_files_are_missing(snapshot, service, data.name, node)
             advice = f"bring the files back. Or start empty: {commands}"
         case Remedy.KIND_CONFLICT:
-            advice = f"choose its contents: {volume_recovery_commands(snapshot, volume_named(snapshot, data.name))}"
+            conflicting = stored_volume_or_placeholder(snapshot, data.name)
+            advice = f"choose its contents: {volume_recovery_commands(snapshot, conflicting)}"
         case Remedy.KIND_VOLUMES_APART:
             advice = (
                 f"to bring them together: {swarmctl('service move {} NODE', _service_move_argument(snapshot, task))}"
@@ -150,7 +151,7 @@ def _slot_data_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: Slo
     return _SlotDataOnNode(
         names,
         _commands_to_start_empty(directories),
-        _commands_to_start_empty([*_volume_references(snapshot, task, service, names), *directories]),
+        _commands_to_start_empty([*_volume_promote_arguments(snapshot, task, service, names), *directories]),
     )
 
 
@@ -162,7 +163,7 @@ def _advice_if_node_is_up(
     The options that keep the data come first."""
     names, warning = on_node.volumes, empty_start_warning(snapshot, service)
     may_move = not on_node.give_up_directories and all(
-        do_all_tasks_share_files(snapshot, volume_named(snapshot, name)) for name in names
+        do_all_tasks_share_files(snapshot, stored_volume_or_placeholder(snapshot, name)) for name in names
     )
     # Only its directories keep its volumes from moving, so these need not be given up.
     without = (
@@ -171,7 +172,7 @@ def _advice_if_node_is_up(
         else "without its data"
     )
     last = f"start it {without}{'; ' if warning else ': '}{warning}{on_node.give_up_directories or on_node.give_up_all}"
-    return ". Or ".join((*_options_that_keep_data(snapshot, task, service, node, may_move=may_move), last))
+    return ". Or ".join((*_advice_to_run_task_with_its_data(snapshot, task, service, node, may_move=may_move), last))
 
 
 def _commands_if_node_is_lost(snapshot: Snapshot, service: Service, data: SlotData, on_node: _SlotDataOnNode) -> str:
@@ -206,7 +207,7 @@ def _slot_volumes_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: 
 
     If `data` is a volume, the result always includes it."""
     plain = [each.name for each in volume_locations_of_slot(snapshot, task, spec) if each.node_id == data.node_id]
-    names = [name for name in plain if not volume_named(snapshot, name).home.node_id]
+    names = [name for name in plain if not stored_volume_or_placeholder(snapshot, name).home.node_id]
     if data.kind == SlotData.KIND_VOLUME and data.name not in names:
         names.append(in_slot(data.name, task.service_name, task.slot))
     return names
@@ -228,7 +229,7 @@ def _commands_to_start_empty(references: Sequence[str]) -> str:
     return " && ".join(swarmctl("volume promote --empty {}", each) for each in references)
 
 
-def _options_that_keep_data(
+def _advice_to_run_task_with_its_data(
     snapshot: Snapshot, task: Task, service: Service, node: Node, *, may_move: bool
 ) -> Iterator[str]:
     """Yields the advice that lets the task run with its data, which is on a node that is up."""
@@ -244,7 +245,7 @@ def _options_that_keep_data(
         yield "remove what keeps it from running on that node"
 
 
-def _volume_references(snapshot: Snapshot, task: Task, service: Service, names: Sequence[str]) -> Iterator[str]:
+def _volume_promote_arguments(snapshot: Snapshot, task: Task, service: Service, names: Sequence[str]) -> Iterator[str]:
     """Yields the arguments for `volume promote` that select these volumes of this slot, and none on another node."""
     own: dict[str, str] = {}
     for each in slot_locations_of_service(snapshot, service, names) if service.id else ():
@@ -264,9 +265,12 @@ def _commands_to_bring_volume_to_node(
     """Yields the ways to get the volume `name` from `holder` to `node`, where the slot's other data is."""
     if holder.status.state == NODE_STATE_READY:
         yield swarmctl("service move {} {}", _service_move_argument(snapshot, task), node) + " (takes the volume along)"
-    volume, empty = volume_named(snapshot, name), swarmctl("volume promote --empty --node {} {}", node, name)
+    volume, empty = (
+        stored_volume_or_placeholder(snapshot, name),
+        swarmctl("volume promote --empty --node {} {}", node, name),
+    )
     others = describe_dependents_at_risk(snapshot, services_using_volume(snapshot, volume))
-    if quorum_using(snapshot, volume):
+    if quorum_writing_to(snapshot, volume):
         yield others + STARTS_EMPTY + empty
         return
     restore = swarmctl("volume restore --restart --node {} {} < ARCHIVE", node, name)

@@ -13,7 +13,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Alert, Service
 
-from orchestrator.core.queries.expressions import active_alerts, has_monitoring
+from orchestrator.core.queries.expressions import alerts_to_evaluate, has_monitoring
 from orchestrator.core.queries.scraping import PORT_LABEL
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.finding import (
@@ -50,16 +50,16 @@ def finding_kind_of_alert(alert: Alert) -> OpenKind:
     return OpenKind(f"alert-{alert.name}")
 
 
-def reading_keys_of(snapshot: Snapshot, service: Service) -> list[ReadingKey]:
+def expression_keys_of(snapshot: Snapshot, service: Service) -> list[ReadingKey]:
     """The keys of the PromQL expressions to evaluate for the service: its alerts, its latency and its autoscaling."""
-    kinds: list[str] = [finding_kind_of_alert(alert) for alert in active_alerts(snapshot, service)]
+    kinds: list[str] = [finding_kind_of_alert(alert) for alert in alerts_to_evaluate(snapshot, service)]
     if not (service.removing or service.stopped):
         kinds += [SLOW] if service.spec.routes else []
         kinds += [AUTOSCALING] if service.spec.autoscale.expr and is_autoscaled(service.spec) else []
     return [(service.id, kind) for kind in kinds]
 
 
-def last_reading(
+def last_expression_result(
     snapshot: Snapshot, readings: Mapping[ReadingKey, ExpressionResult], service: Service, kind: str
 ) -> ExpressionResult:
     """Prometheus's last result for one expression of the service.
@@ -87,7 +87,7 @@ def alert_findings(snapshot: Snapshot, readings: Mapping[ReadingKey, ExpressionR
 
 
 def _monitoring_off_findings(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
-    kinds = {kind for _, kind in reading_keys_of(snapshot, service)} - {SLOW}
+    kinds = {kind for _, kind in expression_keys_of(snapshot, service)} - {SLOW}
     unused = ["alerts"] * bool(kinds - {AUTOSCALING}) + ["an autoscaling expression"] * (AUTOSCALING in kinds)
     if unused:
         problem = f"has {' and '.join(unused)} without effect, because monitoring is off"
@@ -99,8 +99,11 @@ def _expression_result_findings(
     snapshot: Snapshot, readings: Mapping[ReadingKey, ExpressionResult], service: Service
 ) -> Iterator[Finding]:
     name = service.spec.name
-    own = {kind: last_reading(snapshot, readings, service, kind) for _, kind in reading_keys_of(snapshot, service)}
-    for alert in active_alerts(snapshot, service):
+    own = {
+        kind: last_expression_result(snapshot, readings, service, kind)
+        for _, kind in expression_keys_of(snapshot, service)
+    }
+    for alert in alerts_to_evaluate(snapshot, service):
         reading = own[finding_kind_of_alert(alert)]
         if since := reading.firing_since:
             problem = f"has the alert {alert.name}: {alert.summary or ' '.join(alert.expr.split())}"

@@ -18,7 +18,7 @@ from swarm.v1.overview_pb2 import Finding, FindingKey
 from orchestrator.core.controllers.dependencies import awaited_dependency
 from orchestrator.core.queries.node_filters import Refusals, all_node_requirements
 from orchestrator.core.queries.tallies import tally_node
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.services.clients import clients_using_ports
 from orchestrator.core.services.update_defaults import client_ports
 from orchestrator.core.store import Snapshot, copy_of
@@ -29,9 +29,9 @@ from orchestrator.features.findings.causes import (
     Causes,
     cause,
     caused_by,
+    causes_if_all_parts_explained,
     causes_if_down,
     causes_if_down_or_full,
-    causes_of_all,
 )
 from orchestrator.features.findings.finding import CRITICAL, Kind, Observed, key_of
 from orchestrator.features.findings.stacks.recent_releases import HOST_LOSS_DETECTION_TIME, HOST_LOSS_RECOVERY_TIME
@@ -52,7 +52,9 @@ def causes_of_missing_tasks(snapshot: Snapshot, service: types.Service, now: flo
     if (awaited := awaited_dependency(snapshot, service, now)) is not None:
         return [cause("service", awaited.spec.name, kind) for kind in _OUTAGES]
     slots = (tasks for _, tasks in snapshot.tasks.slots(service.id) if _lacks_healthy_task(snapshot, tasks))
-    return causes_of_all(_causes_in_slot(snapshot, service, tasks, now) for tasks in islice(slots, MAX_EXAMINED))
+    return causes_if_all_parts_explained(
+        _causes_in_slot(snapshot, service, tasks, now) for tasks in islice(slots, MAX_EXAMINED)
+    )
 
 
 def _lacks_healthy_task(snapshot: Snapshot, slot: Sequence[types.Task]) -> bool:
@@ -82,7 +84,10 @@ def _causes_of_wait_for_data(snapshot: Snapshot, remedy: types.Remedy) -> Causes
     """Why a task waits for its data. The volume's finding comes first, because it is the nearest cause."""
     if remedy.kind == types.Remedy.KIND_CONFLICT:
         return [cause("volume", remedy.data.name, "contents-conflict")]
-    volume, of_node = volume_named(snapshot, remedy.data.name), causes_if_down(snapshot.nodes.get(remedy.data.node_id))
+    volume, of_node = (
+        stored_volume_or_placeholder(snapshot, remedy.data.name),
+        causes_if_down(snapshot.nodes.get(remedy.data.node_id)),
+    )
     is_volume_lost = volume.home.node_id and is_primary_lost(snapshot, volume)
     return [cause("volume", volume.spec.name, "home-lost"), *of_node] if is_volume_lost else of_node
 

@@ -10,7 +10,7 @@ from swarm.v1.types_pb2 import Image, ImageVariant
 
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import can_hold_images
-from orchestrator.core.queries.advice import node_references
+from orchestrator.core.queries.advice import format_node_names
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.causes import caused_by, causes_if_down
@@ -26,7 +26,7 @@ def image_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     needed = (each for each in catalog.table(snapshot) if each.used or catalog.images_built_on(snapshot, each))
     for image in sorted(needed, key=lambda each: each.id):
         for variant in image.variants:
-            yield from _platform_variant_findings(snapshot, image, variant, now)
+            yield from _too_few_image_holders_findings(snapshot, image, variant, now)
 
 
 def _describe_what_needs_image(snapshot: Snapshot, image: Image, running: list[str]) -> str:
@@ -42,11 +42,11 @@ def _describe_what_needs_image(snapshot: Snapshot, image: Image, running: list[s
 
 def image_name_in_findings(snapshot: Snapshot, image: Image) -> str:
     """The name under which findings report the image."""
-    name = catalog.name_in_use(snapshot, image) or next((each.name for each in image.names), "")
+    name = catalog.name_used_by_revision_or_release(snapshot, image) or next((each.name for each in image.names), "")
     return f"{name}@{image.id[7:19]}"
 
 
-def _platform_variant_findings(
+def _too_few_image_holders_findings(
     snapshot: Snapshot, image: Image, variant: ImageVariant, now: float
 ) -> Iterator[Finding]:
     holders = catalog.live_holders(snapshot, variant)
@@ -64,7 +64,7 @@ def _platform_variant_findings(
     others = [each for each in variant.holders if all(each.node_id != node.id for node in holders)]
     causes = [key for each in others if each.confirmed for key in causes_if_down(snapshot.nodes.get(each.node_id))]
     if not holders:
-        away = node_references(snapshot, (each.node_id for each in others if each.confirmed))
+        away = format_node_names(snapshot, (each.node_id for each in others if each.confirmed))
         advice = f"bring back node {away}; or {_REBUILD_ADVICE}" if away else _REBUILD_ADVICE
         problem = f"{subject}is not stored for the swarm on any ready node, and {need} it"
         if catalog.is_only_for_rollbacks(snapshot, image):
@@ -75,7 +75,7 @@ def _platform_variant_findings(
         return
     problem = f"{subject}is only on node {node_name(holders[0])}, and {need} it"
     asked = [each for each in others if not each.confirmed and can_hold_images(snapshot.nodes.get(each.node_id))]
-    names = node_references(snapshot, (each.node_id for each in asked))
+    names = format_node_names(snapshot, (each.node_id for each in asked))
     if asked and all(now < seconds_of(each.since) + STALLED_AFTER for each in asked):
         found = finding("image", name, "image-one-holder", f"{problem}; {names} is fetching it", "", severity=NOTE)
         yield caused_by(causes, found, short_problem=f"{subject}is being copied to {names}")

@@ -12,7 +12,7 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.progress import ServiceTaskCounts
 from orchestrator.core.controllers.stall_reason import stall_reason
-from orchestrator.core.queries.servers import is_public, is_server
+from orchestrator.core.queries.servers import has_domain_or_published_port, is_server
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live, is_unready, is_wanted
@@ -39,7 +39,9 @@ def why_service_is_down(
     if last is not None and last.status.state == types.TASK_STATE_COMPLETE and not is_server(service, tasks):
         return ""  # it is used like a job, with a restart delay
     age = now - seconds_of(service.meta.created_at)
-    if last is None and age <= (FIRST_START_GRACE_PERIOD if is_public(service) else start_timeout(service)):
+    if last is None and age <= (
+        FIRST_START_GRACE_PERIOD if has_domain_or_published_port(service) else start_timeout(service)
+    ):
         return ""
     if service.waiting:
         return "it waits for another service"
@@ -93,7 +95,7 @@ def unready_task(
     if counts.healthy >= counts.left or is_job(service.spec):
         return None
     grace_period = RESTART_GRACE_PERIOD + seconds_of(service.spec.task.container.health.start_period)
-    lost = set(snapshot.nodes.ids_in(types.NODE_STATE_DOWN))
+    lost = set(snapshot.nodes.ids_in_state(types.NODE_STATE_DOWN))
     found = []
     for _, tasks in snapshot.tasks.slots(service.id):
         task = next((each for each in tasks if is_live(each) and each.node_id not in lost), None)

@@ -26,7 +26,7 @@ from orchestrator.core.images.catalog import default_registry
 from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.stopping_tasks import describe_stop_deadline, is_slow_to_stop, stop_deadline
-from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
+from orchestrator.core.queries.update_status import IN_PROGRESS, has_completed_automatic_rollback, is_paused
 from orchestrator.core.services.crashes import (
     crash_loop_began_at,
     crashes_after_long_runs,
@@ -34,7 +34,7 @@ from orchestrator.core.services.crashes import (
     has_task_without_recent_exits,
     newest_failed_task,
 )
-from orchestrator.core.services.verdicts import crashing_release
+from orchestrator.core.services.verdicts import release_marked_as_crashing
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.states import has_run, is_ended, is_live
@@ -101,7 +101,7 @@ def _task_findings(snapshot: Snapshot, counts: TaskCounter, service: types.Servi
         held.discard(waiting.slot)
         since = _earliest_creation_time(_unplaced_tasks(tasks) or [waiting])
         yield _waits_for_data_finding(snapshot, service, waiting, found, now, severity=severity, since=since)
-    elif failure := crashing or _failed_run_finding(counts, service):
+    elif failure := crashing or _failed_job_run_finding(counts, service):
         yield failure
     elif _lacks_tasks(found) and (reason := counts.problem(service)):
         lack = _lacks_tasks_finding(snapshot, service, tasks, found, reason)
@@ -157,7 +157,7 @@ def _crashing_finding(
 ) -> Finding | None:
     """The finding for a service whose tasks keep failing. None for other services."""
     current, running = [task for task in tasks if not is_of_earlier_run(service, task)], _describe_running_count(found)
-    if release := crashing_release(snapshot, service):
+    if release := release_marked_as_crashing(snapshot, service):
         severity = _severity_of_crashes(service, tasks, found, now)
         return crashing_release_finding(snapshot, service, release, now, running=running, severity=severity)
     if is_last_run_skipped(snapshot, service) or not (loop := find_crash_loop(service, current, now)):
@@ -181,7 +181,7 @@ def _severity_of_crashes(
     return CRITICAL if is_down else _severity_of_missing_tasks(service, found)
 
 
-def _failed_run_finding(counts: TaskCounter, service: types.Service) -> Finding | None:
+def _failed_job_run_finding(counts: TaskCounter, service: types.Service) -> Finding | None:
     """The finding for a job whose last run has failed. None for other services."""
     if (run := _last_ended_run(service)) is None or not run.failed:
         return None
@@ -367,7 +367,7 @@ def _recent_event_findings(
         )
     since = seconds_of(update.completed_at)
     if (
-        was_rolled_back(service)
+        has_completed_automatic_rollback(service)
         and now - since < ROLLED_BACK_FOR
         and service.update_status.cause != types.UPDATE_CAUSE_STACK
     ):

@@ -15,7 +15,7 @@ from orchestrator.features.findings.finding import finding
 
 
 def trust_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    if not trust.has_rules(snapshot):
+    if not trust.has_trust_rules(snapshot):
         return
     for kind, name, uses in sorted(trust.running_images(snapshot)):
         for use, rule, known in islice(trust.find_trust_violations(snapshot, uses), 1):

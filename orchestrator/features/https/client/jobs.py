@@ -23,7 +23,7 @@ def run_acme_job(job: AcmeJob) -> dict[str, AcmeResult]:
     if job.HasField("records"):
         return {name: _update_address_records(job, name) for name in job.records.names}
     if job.order:
-        return {domain: _order_result(job, domain) for domain in job.chains}
+        return {domain: _order_certificate_and_get_result(job, domain) for domain in job.chains}
     with ThreadPoolExecutor(THREADS) as pool:
         results = dict(zip(job.chains, pool.map(partial(_check_domain, job), job.chains), strict=True))
     passed = [domain for domain, result in results.items() if not result.HasField("problem")]
@@ -65,7 +65,7 @@ def _check_http_or_dns(job: AcmeJob, domain: str) -> str:
         return ""
 
 
-def _order_result(job: AcmeJob, domain: str) -> AcmeResult:
+def _order_certificate_and_get_result(job: AcmeJob, domain: str) -> AcmeResult:
     try:
         return AcmeResult(issued=_order_certificate(job, domain))
     except DomainProblem as problem:

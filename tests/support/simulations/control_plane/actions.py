@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.dispatcher.leader.nodes import PendingNodeChanges, Ready
+from orchestrator.core.dispatcher.leader.nodes import NodeReady, PendingNodeChanges
 from orchestrator.core.store import Update, copy_of
 from tests.support.simulations.control_plane.reports import COMPLETED
 from tests.support.simulations.control_plane.world import World
@@ -19,7 +19,7 @@ def drain(world: World, node_id: str) -> None:
 def rename(world: World, node_id: str, name: str) -> None:
     node, intents = copy_of(world.snapshot.nodes[node_id]), PendingNodeChanges()
     node.description.hostname = name
-    intents.put(node_id, Ready(node.status.boot_id, node.description))
+    intents.put(node_id, NodeReady(node.status.boot_id, node.description))
     world.commit("api", intents.changes(world.snapshot, world.now))
     world.run(30)
 

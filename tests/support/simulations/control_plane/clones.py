@@ -59,7 +59,7 @@ class CloneWorld(PodWorld):
 
     def submit(self, stack: Stack, name: str = "shop", **options: Any) -> stacks.Release:
         request, stack.name = DeployStackRequest(name=name, **options), name
-        stack, _ = settings.prepare_stack(self.snapshot, request, stack)
+        stack, _ = settings.check_and_isolate_stack(self.snapshot, request, stack)
         for spec in stack.services:
             if stored := service_named(self.snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))  # as the API does

@@ -8,7 +8,7 @@ from swarm.v1.types_pb2 import HostFault
 
 from agent.node.fitness.tunnels import TunnelProbe
 from orchestrator.core.dispatcher.leader.fitness import UnfitNodeDetector
-from orchestrator.core.dispatcher.leader.nodes import FitnessVerdict, PendingNodeChanges, Ready
+from orchestrator.core.dispatcher.leader.nodes import FitnessVerdict, NodeReady, PendingNodeChanges
 from orchestrator.core.dispatcher.liveness import TICK
 from orchestrator.core.store import copy_of
 from tests.support.simulations.control_plane.world import World
@@ -62,7 +62,7 @@ class Hosts:
             description.fault.CopyFrom(fault)
         if description != world.snapshot.nodes[node_id].description:
             self.reports += 1
-            self._intents.put(node_id, Ready("", description))
+            self._intents.put(node_id, NodeReady("", description))
             self._write()
 
     def _tick(self) -> None:

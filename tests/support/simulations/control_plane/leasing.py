@@ -168,7 +168,10 @@ class LeasingWorld(World):
 
     def _answer(self, node_id: str, sent: float) -> None:
         """The leader reads the newest state and answers. The answer may take long."""
-        if ids := [*leases.leased_volumes(self.snapshot, node_id), *leases.leased_tasks(self.snapshot, node_id)]:
+        if ids := [
+            *leases.volume_ids_to_lease(self.snapshot, node_id),
+            *leases.task_ids_to_lease(self.snapshot, node_id),
+        ]:
             self.after(self.rng.uniform(0.0, 0.5 + self.slow_answers), lambda: self._granted(node_id, ids, sent))
 
     def _granted(self, node_id: str, ids: list[str], sent: float) -> None:

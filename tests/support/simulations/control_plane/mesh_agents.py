@@ -130,7 +130,7 @@ class MeshWorld(World):
 
     def _post(self, node_id: str, fragments: list[bytes], *, complete: bool) -> None:
         self.meshed[node_id].needs_all = False
-        (message,) = wire.messages(fragments, epoch=1, index=self.index, complete=complete)
+        (message,) = wire.serialize_manager_messages(fragments, epoch=1, index=self.index, complete=complete)
         self._in_order(node_id, "down", lambda: self._receive(node_id, message))
 
     def _in_order(self, node_id: str, direction: str, action: Callable[[], None]) -> None:

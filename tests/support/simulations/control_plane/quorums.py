@@ -67,7 +67,7 @@ class QuorumWorld(StackWorld):
 
     def healthy(self, snapshot: Snapshot | None = None) -> dict[Place, types.Task]:
         snapshot = snapshot or self.snapshot
-        up = set(snapshot.nodes.ids_in(types.NODE_STATE_READY))
+        up = set(snapshot.nodes.ids_in_state(types.NODE_STATE_READY))
         return {_place(task): task for task in snapshot.tasks if is_serving(task) and task.node_id in up}
 
     def nodes(self) -> list[str]:

@@ -14,8 +14,8 @@ from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import ReleasePolicy, StackRequest
 
 from orchestrator.core.store import Create, kinds
-from orchestrator.core.teams.sources import admit_release, user_name_of_source
-from orchestrator.features.delivery.clones.settings import prepare_stack
+from orchestrator.core.teams.sources import check_and_fill_git_deploy_request, user_name_of_source
+from orchestrator.features.delivery.clones.settings import check_and_isolate_stack
 from orchestrator.features.delivery.releases.contents import service_named
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
@@ -77,8 +77,10 @@ class Repository:
         """As `DeployStack` does."""
         world, snapshot = self.world, self.world.snapshot
         request = DeployStackRequest(name=stack.name, policy=stack.policy or ReleasePolicy())
-        admit_release(snapshot, Peer(user_name_of_source(source), Role.USER, "c", session=deployment_id), request)
-        stack, _ = prepare_stack(snapshot, request, stack)
+        check_and_fill_git_deploy_request(
+            snapshot, Peer(user_name_of_source(source), Role.USER, "c", session=deployment_id), request
+        )
+        stack, _ = check_and_isolate_stack(snapshot, request, stack)
         for spec in stack.services:
             if stored := service_named(snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))

@@ -48,7 +48,7 @@ from orchestrator.core.store.states import (
     is_serving,
     is_unplaceable,
     is_wanted,
-    needs_old_address,
+    waits_for_predecessors_address,
 )
 from orchestrator.core.store.tables import bare_address
 from orchestrator.core.store.task_table import SlotKey, slot_key
@@ -211,7 +211,7 @@ class Rules:
         ran = world.now - seconds_of(new.status.recorded_at)
         outlived = is_serving(new) and ran >= monitor_period(active_update_config(service)) - 1e-3
         prepared = new.desired_state == TASK_STATE_READY and new.status.state >= TASK_STATE_READY
-        assert outlived or (prepared and new.stop_first_reason) or needs_old_address(new), (
+        assert outlived or (prepared and new.stop_first_reason) or waits_for_predecessors_address(new), (
             f"{old.id} stopped too early for {new}"
         )
 

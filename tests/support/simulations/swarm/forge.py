@@ -17,7 +17,7 @@ from swarm.specs.storage.backup_sets import sets_in
 from swarm.v1.stacks_pb2 import StackRestore
 
 from orchestrator.core.queries.restores import is_restore_running
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import kinds
 from orchestrator.core.volumes.backups.schedule import RETRY
 from tests.soak.promises import Promise
@@ -133,7 +133,7 @@ class Forge:
         return Disk(self.world.storage.path(found.backups[volume]) / "content").read().get("uploads", [])
 
     def volume(self, name):
-        return volume_named(self.world.snapshot, name)
+        return stored_volume_or_placeholder(self.world.snapshot, name)
 
     def host_of(self, volume):
         return self.world.hosts[self.world.snapshot.nodes.name_of(self.volume(volume).home.node_id)]

@@ -150,7 +150,7 @@ class World:
         self.in_background(self.log.hold_elections())
         for host in self.hosts.values():
             host.boot()
-        await until(lambda: len(self.snapshot.nodes.ids_in(types.NODE_STATE_READY)) == len(self.hosts), period=1)
+        await until(lambda: len(self.snapshot.nodes.ids_in_state(types.NODE_STATE_READY)) == len(self.hosts), period=1)
 
     def _create_swarm(self):
         """As `swarm init`, but the first transaction has all nodes."""

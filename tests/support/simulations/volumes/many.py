@@ -12,7 +12,7 @@ from orchestrator.api.volumes.moves import move_volume
 from orchestrator.core.dispatcher.assignments.volumes import VolumeLocations
 from orchestrator.core.store.faults import STRICT
 from orchestrator.core.volumes.departures import drain_outcomes
-from orchestrator.core.volumes.writers import volume_names
+from orchestrator.core.volumes.writers import mounted_volume_names_of_slot
 from tests.support.simulations.control_plane.world import service_spec
 from tests.support.simulations.volumes.world import VolumeWorld
 
@@ -96,7 +96,7 @@ class ManyVolumes(VolumeWorld):
 
     def _provide(self, agent, task) -> None:
         spec = self.snapshot.revisions[task.revision_id].spec.task
-        self._mount(agent, task, sorted(volume_names(spec, task.service_name, task.slot)))
+        self._mount(agent, task, sorted(mounted_volume_names_of_slot(spec, task.service_name, task.slot)))
         for name in self.mounted(task.id):
             lacking = self.written[task.service_name, task.slot, name] - self.files(agent.node_id, name)
             assert not lacking, f"{task.service_name}.{task.slot} starts on {agent.node_id} without its {name}"

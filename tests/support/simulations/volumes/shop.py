@@ -3,7 +3,7 @@
 from swarm.basics.names import STACK_LABEL
 from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Volume
 
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.storage.volumes import volume_findings
 from tests.support.simulations.control_plane.world import service_spec
@@ -35,7 +35,7 @@ class Shop(VolumeWorld):
             self.update_service(service_id, lambda spec: spec.task.placement.ClearField("constraints"))
 
     def volume(self, name: str) -> Volume:
-        return copy_of(volume_named(self.snapshot, name))
+        return copy_of(stored_volume_or_placeholder(self.snapshot, name))
 
     def set_copies(self, name: str, **settings) -> None:
         volume = self.volume(name)

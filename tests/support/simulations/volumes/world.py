@@ -35,7 +35,7 @@ from swarm.v1.types_pb2 import (
 from agent.volumes.copies import VolumeMetadata, copy_target_ids
 from agent.volumes.leases import needs_lease
 from agent.volumes.replication.generations import check_usable_on
-from orchestrator.core.dispatcher.leader.nodes import PendingNodeChanges, Ready
+from orchestrator.core.dispatcher.leader.nodes import NodeReady, PendingNodeChanges
 from orchestrator.core.store import Create, Store, Update, copy_of, kinds
 from orchestrator.core.store.changes import to_action
 from orchestrator.core.volumes.backups.schedule import why_backup_cannot_start
@@ -262,7 +262,7 @@ class VolumeWorld(World):
         description = copy_of(self.snapshot.nodes[node_id]).description
         host.describe(description, node_id, assigned, used)
         intents = PendingNodeChanges()
-        intents.put(node_id, Ready("boot", description))
+        intents.put(node_id, NodeReady("boot", description))
         for name in self.names:
             self.known[node_id, name] = self.files(node_id, name) | host.disk.copies.get(name, (None, frozenset()))[1]
         if changes := intents.changes(self.snapshot, self.now):

@@ -162,7 +162,7 @@ async def test_a_power_cut_that_loses_all_unsynced_records_loses_no_data(node: N
     (data / "rows").write_text("1")
     if was_renamed:
         node.host.volumes.rename(data.name, NAME)
-    node.host.volumes.stop_using("t1")
+    node.host.volumes.record_uses_ended("t1")
     (node.host.state / "tasks" / "t1").unlink()
     await node.host.runtime.delete("t1")
     task = make_task()

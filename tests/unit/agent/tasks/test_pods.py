@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from agent.runtime.interface import ExecResult
 from agent.tasks import sidecars
 from agent.tasks.events import Phase
-from agent.tasks.pods import pods_to_keep
+from agent.tasks.pods import pods_needing_shared_volumes
 from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.support.waiting import until
 
@@ -171,4 +171,4 @@ def test_shared_volumes_last_while_a_restart_may_continue(history: list[tuple], 
         (types.Task(id=id_, pod_id=pod_id, slot=1, meta={"created_index": index}), types.TaskStatus(state=state))
         for index, (id_, pod_id, state) in enumerate(history)
     ]
-    assert pods_to_keep(reversed(tasks)) == lasting
+    assert pods_needing_shared_volumes(reversed(tasks)) == lasting

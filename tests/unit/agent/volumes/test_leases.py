@@ -42,7 +42,7 @@ class Node:
             tasks=lambda: dict.fromkeys(self.tasks, True) | dict.fromkeys(self.released, False),
             users=lambda: self.users,
             parent_of=lambda _: "/parent",
-            on_first=lambda: self.reports.append(self.leases.has_lease("v1")),
+            on_first=lambda: self.reports.append(self.leases.was_ever_granted_lease("v1")),
             now=lambda: self.now,
             admit_timeout=0.01,
         )
@@ -158,14 +158,16 @@ async def test_a_volume_whose_failover_is_turned_off_loses_its_lease(node: Node)
     await node.leases.refresh_guard()
     assert guard.read_leases(node.run) == {}
     assert node.leases.request() == 0
-    assert not node.leases.has_lease("v1"), "the managers would expect a node that is cut off to stop its containers"
+    assert not node.leases.was_ever_granted_lease("v1"), (
+        "the managers would expect a node that is cut off to stop its containers"
+    )
 
     node.now += 10 * LEASE
     node.volume.spec.copies.failover.CopyFrom(duration(60))
     await node.answer(node.leases.request())
     assert guard.read_leases(node.run) == {}, "the old lease would kill the container"
     await node.answer(node.leases.request(), "v1")
-    assert node.leases.has_lease("v1") and guard.read_leases(node.run)["c1"].until == node.now + LEASE
+    assert node.leases.was_ever_granted_lease("v1") and guard.read_leases(node.run)["c1"].until == node.now + LEASE
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from swarm.v1.users_pb2 import Credential, IdentityProvider, User
 
 from orchestrator.core.consensus import Member
 from orchestrator.core.identity.authority import RootAuthority
-from orchestrator.core.identity.membership import bootstrap_objects, require_cluster
+from orchestrator.core.identity.membership import bootstrap_changes, require_cluster
 from orchestrator.core.identity.users.credentials import new_credential, valid_credentials
 from orchestrator.core.raft import membership, recovery
 from orchestrator.core.raft.disk import LocalDirectory
@@ -184,7 +184,7 @@ def test_a_key_is_made_with_the_log_and_never_after_it(tmp_path: Path) -> None:
 
 def restore_options(tmp_path: Path, *more: Create) -> OfflineOptions:
     """Saves a snapshot of a new swarm, with further objects."""
-    changes = bootstrap_objects(
+    changes = bootstrap_changes(
         types.ClusterSpec(name="default"),
         cluster_id="c1",
         authority=RootAuthority.create("c1", NOW),

@@ -28,7 +28,7 @@ def authority_of(host: Host) -> RootAuthority:
 
 def manager_of(authority: RootAuthority, node_id: str, age: float) -> TlsMaterial:
     keys = new_key_and_request(node_id)
-    chain = authority.issue_node(keys.csr_pem, node_id, types_pb2.NODE_ROLE_MANAGER, now=time.time() - age)
+    chain = authority.issue_node_certificate(keys.csr_pem, node_id, types_pb2.NODE_ROLE_MANAGER, now=time.time() - age)
     return TlsMaterial(keys.key_pem, chain, authority.certificate_pem)
 
 

@@ -34,7 +34,7 @@ def test_a_renewed_certificate_is_used_at_once_and_a_missing_one_not_at_all(tmp_
 
     def issue() -> bytes:
         keys = new_key_and_request("n1")
-        chain = authority.issue_node(keys.csr_pem, "n1", types.NODE_ROLE_MANAGER, now=time.time())
+        chain = authority.issue_node_certificate(keys.csr_pem, "n1", types.NODE_ROLE_MANAGER, now=time.time())
         files.write(keys.key_pem, chain, authority.certificate_pem)
         return chain
 
@@ -85,7 +85,7 @@ def test_a_certificate_that_is_renewed_while_the_manager_starts_is_used(
 
     def issue() -> bytes:
         keys = new_key_and_request("n1")
-        chain = authority.issue_node(keys.csr_pem, "n1", types.NODE_ROLE_MANAGER, now=time.time())
+        chain = authority.issue_node_certificate(keys.csr_pem, "n1", types.NODE_ROLE_MANAGER, now=time.time())
         files.write(keys.key_pem, chain, authority.certificate_pem)
         return chain
 

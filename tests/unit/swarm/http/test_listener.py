@@ -87,7 +87,7 @@ async def test_beyond_loopback_it_is_tls_and_a_bearer_token(tmp_path: Path) -> N
         for _ in range(2):  # the second certificate is of another CA
             authority = RootAuthority.create("c1", time.time())
             keys = new_key_and_request("n1")
-            chain = authority.issue_node(keys.csr_pem, "n1", types.NODE_ROLE_MANAGER, now=time.time())
+            chain = authority.issue_node_certificate(keys.csr_pem, "n1", types.NODE_ROLE_MANAGER, now=time.time())
             files.write(keys.key_pem, chain, authority.certificate_pem)
             context = ssl.create_default_context(cadata=authority.certificate_pem.decode())
             assert b"401" in await ask(listener.port, request + b"\r\n", context)

@@ -22,7 +22,7 @@ DAY = 86400.0
 @pytest.fixture
 async def address() -> AsyncIterator[str]:
     authority, keys, server = RootAuthority.create("c1", time.time()), new_key_and_request("n1"), RpcServer()
-    chain = authority.issue_node(keys.csr_pem, "n1", NODE_ROLE_WORKER, now=time.time())
+    chain = authority.issue_node_certificate(keys.csr_pem, "n1", NODE_ROLE_WORKER, now=time.time())
     port = server.listen_tls("127.0.0.1:0", lambda: TlsMaterial(keys.key_pem, chain, authority.certificate_pem))
     await server.start()
     yield f"127.0.0.1:{port}"

@@ -22,7 +22,7 @@ async def test_an_attempt_may_take_longer_than_a_quick_handshake(options, slowne
     """`slowness`: the seconds before the first byte is forwarded."""
     authority = RootAuthority.create("c1", time.time())
     keys = new_key_and_request("n1")
-    chain = authority.issue_node(keys.csr_pem, "n1", types.NODE_ROLE_MANAGER, now=time.time())
+    chain = authority.issue_node_certificate(keys.csr_pem, "n1", types.NODE_ROLE_MANAGER, now=time.time())
     tls = TlsMaterial(keys.key_pem, chain, authority.certificate_pem)
     server = RpcServer()
     port = server.listen_tls("127.0.0.1:0", lambda: tls)

@@ -14,7 +14,7 @@ from swarm.rules.reports import (
 from swarm.v1 import types_pb2 as types
 
 from agent.network import attachments
-from orchestrator.core.dispatcher.sessions.reports import check_description
+from orchestrator.core.dispatcher.sessions.reports import shorten_and_check_description
 
 LISTS = [each for each in types.NodeDescription.DESCRIPTOR.fields if each.is_repeated and each.name != "engine_labels"]
 
@@ -62,7 +62,7 @@ def test_containers_keep_their_addresses_whatever_else_the_node_has() -> None:
 
 def test_a_manager_fits_a_description_that_is_too_large() -> None:
     sent = types.NodeDescription(images=images(10_000), volume_drivers=[{"name": "nfs", "error": "one\n\ttwo\x1b"}])
-    check_description(sent)
+    shorten_and_check_description(sent)
     assert sent.ByteSize() <= MAX_DESCRIPTION_BYTES and len(sent.images) > 700 and not sent.problems
     assert sent.volume_drivers[0].error == r"one two\x1b"
 
@@ -76,6 +76,6 @@ def test_a_manager_drops_the_reports_of_volumes_whose_names_are_paths() -> None:
     names = ["../data", "user-a/../../b", "..", "", "lost+found", "data", "d"]
     entries = [{"name": name} for name in names]
     sent = types.NodeDescription(used_volumes=entries, volumes=entries, contents=entries, missing_volumes=names)
-    check_description(sent)
+    shorten_and_check_description(sent)
     for reports in (sent.used_volumes, sent.volumes, sent.contents):
         assert [each.name for each in reports] == sent.missing_volumes == ["data", "d"]

@@ -119,10 +119,10 @@ class LfsDownloader:
         if sum(each.size for each in missing) > free_bytes():
             raise CommitTooLarge
         for batch in batched(missing, MAX_BATCH, strict=False):
-            with _errors_naming_file(batch[0]):
+            with _name_lfs_file_in_errors(batch[0]):
                 answers = self._request_download_urls(batch)
             for pointer in batch:
-                with _errors_naming_file(pointer):
+                with _name_lfs_file_in_errors(pointer):
                     self._download(pointer, answers[pointer.oid])
                 with suppress(FileExistsError):  # another pointer names it too
                     pointer.cache_path.hardlink_to(pointer.file)
@@ -229,7 +229,7 @@ def _error_message(response: HTTPResponse) -> str:
 
 
 @contextmanager
-def _errors_naming_file(pointer: LfsPointer) -> Iterator[None]:
+def _name_lfs_file_in_errors(pointer: LfsPointer) -> Iterator[None]:
     name = f'the Git LFS file "{pointer.file}"'
     try:
         yield

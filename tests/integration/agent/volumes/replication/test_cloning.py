@@ -20,7 +20,7 @@ from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from agent.host.layout import Directories
 from agent.volumes.replication import cloning, together
 from agent.volumes.store import SCRATCH, VolumeStore
-from agent.volumes.upgrades import keep_release_snapshot
+from agent.volumes.upgrades import store_directory_as_release_snapshot
 
 pytestmark = pytest.mark.slow
 SIZE = 8 << 20  # large files are copied before the freeze
@@ -143,7 +143,9 @@ async def test_a_node_keeps_two_snapshots_of_releases_and_a_second_attempt_repla
     for at, text in ((1, "one"), (2, "two"), (3, "attempt"), (3, "three")):
         (store.path("data") / "rows").write_text(text)
         request = CloneVolumesRequest(volumes=[{"source": "data", "name": superseded_volume("data", at)}])
-        async for _ in cloning.clone(store, request, frozen, SystemClock(), partial(keep_release_snapshot, store)):
+        async for _ in cloning.clone(
+            store, request, frozen, SystemClock(), partial(store_directory_as_release_snapshot, store)
+        ):
             pass
     assert [each.read_text() for each in sorted(store.path("data").parent.glob("data.before-*/rows"))] == [
         "two",
@@ -168,8 +170,8 @@ async def clone(store: VolumeStore, request: CloneVolumesRequest, keep: cloning.
 
 @pytest.mark.parametrize("is_snapshot", [False, True])
 async def test_the_files_of_a_user_are_not_replaced(store: VolumeStore, is_snapshot: bool) -> None:
-    keep = partial(keep_release_snapshot, store) if is_snapshot else None
-    await clone(store, REQUEST, partial(keep_release_snapshot, store))
+    keep = partial(store_directory_as_release_snapshot, store) if is_snapshot else None
+    await clone(store, REQUEST, partial(store_directory_as_release_snapshot, store))
     (store.path("pr_data") / "note").write_text("mine")
     with pytest.raises(AlreadyExists, match="the volume pr_data exists already"):
         await clone(store, REQUEST, keep)

@@ -137,7 +137,7 @@ def _lists(step):
     yield capture.sync_running_writes, settle
     yield file_lists.write_list, write_list
     yield file_lists.change_detector, comparing
-    yield file_lists.apply_new_list, take_list
+    yield file_lists.mark_changed_files_and_replace_list, take_list
     yield file_lists.prune_and_verify_tree, match_list
 
 

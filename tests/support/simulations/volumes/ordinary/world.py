@@ -19,7 +19,7 @@ from agent.tasks.events import Report
 from agent.tasks.supervisor import must_wait_for_old_writer
 from agent.volumes.leases import needs_lease
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
-from orchestrator.core.dispatcher.leader.nodes import Down, PendingNodeChanges
+from orchestrator.core.dispatcher.leader.nodes import NodeDown, PendingNodeChanges
 from orchestrator.core.store import Decision
 from orchestrator.features.findings import Observed, all_findings
 from tests.support.simulations.control_plane.leader import Leader
@@ -148,7 +148,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
             super().set_node_state(node_id, state)
             return
         intents = PendingNodeChanges()
-        intents.put(node_id, Down("no heartbeat"))
+        intents.put(node_id, NodeDown("no heartbeat"))
         self.commit("dispatcher", intents.changes(self.snapshot, self.now))
 
     def crash(self, node_id: str) -> None:

@@ -312,7 +312,7 @@ async def test_a_single_writer_excludes_standalone_containers_until_it_stops(nod
     for second in (OTHER, "t2"):
         with pytest.raises(InUse, match="and container aaaaaaaaaaaa uses it"):
             await node.store.provide(second, DATA, None)
-    node.store.stop_writing(STANDALONE)
+    node.store.record_writes_ended(STANDALONE)
     await node.store.provide(OTHER, DATA, None)
 
 

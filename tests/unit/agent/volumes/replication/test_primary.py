@@ -372,7 +372,7 @@ async def test_the_volumes_of_a_node_are_known_without_reading_their_files(tmp_p
         patch.object(Path, "read_bytes", side_effect=AssertionError),
     ):
         assert primaries.volumes_in_use_here() == [data] and store.users("data") == ["t1"]
-    store.stop_using("t1")
+    store.record_uses_ended("t1")
     await store.remove("data")
     assert not primaries.volumes_in_use_here() and not store.users("data")
 

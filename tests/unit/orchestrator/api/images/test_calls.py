@@ -29,7 +29,7 @@ from swarm.v1.node_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
 from orchestrator.cli import main
 from orchestrator.cli.commands.stack import images as stack_images
 from orchestrator.core.images import catalog
-from orchestrator.core.images.publishing import base_digests
+from orchestrator.core.images.publishing import digests_of_images_containing
 from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.stacks.plan import BUILT, merged
 from tests.support.images.holders import image_id, ready_node
@@ -135,7 +135,7 @@ def swarm(tmp_path: Path) -> Iterator[Swarm]:
 def test_only_the_swarms_own_bases_are_stored() -> None:
     base = types.Image(id="index", variants=[types.ImageVariant(image_id="own")])
     snapshot = Snapshot().with_changes([Create(base)])
-    assert base_digests(snapshot, ["own", "foreign"]) == ["index"]
+    assert digests_of_images_containing(snapshot, ["own", "foreign"]) == ["index"]
 
 
 def pinned(service: types.Service) -> tuple[str, bool, list[str]]:
@@ -325,7 +325,7 @@ def test_without_its_registry_an_image_comes_from_a_managers_host(swarm: Swarm, 
     swarm.api.images[VENDORS], swarm.hosts["m2"].names[VENDORS] = error, (ONE, named_ago)
     assert pinned(swarm.create(VENDORS)) == (ONE, True, ["amd64"])
     (image,) = catalog.table(swarm.api.snapshot)
-    assert not image.names and catalog.name_in_use(swarm.api.snapshot, image) == VENDORS
+    assert not image.names and catalog.name_used_by_revision_or_release(swarm.api.snapshot, image) == VENDORS
     assert pinned(swarm.create(VENDORS, ONE, "copy"))[:2] == (ONE, True)
     swarm.hosts["m3"].names[VENDORS] = TWO, 1.0
     assert pinned(swarm.deploy_again())[:2] == (TWO, True)

@@ -98,7 +98,7 @@ def test_many_new_tasks_with_few_requests_each_fail_together() -> None:
 
 def test_a_small_increase_is_no_failure_however_certain_it_is() -> None:
     assert p_value(ErrorRate(3000, 100_000), ErrorRate(0, 100_000)) < 1e-100
-    assert not ErrorRate(3000, 100_000).exceeds(ErrorRate(0, 100_000))
+    assert not ErrorRate(3000, 100_000).exceeds_by_margin(ErrorRate(0, 100_000))
 
 
 def test_the_chance_is_that_of_the_hypergeometric_distribution() -> None:

@@ -150,14 +150,14 @@ def test_nodes_are_down_together_if_almost_all_fall_silent(silent: int, times: l
 def test_the_checks_rest_only_while_a_probe_could_still_end_in_time() -> None:
     liveness = HeartbeatDeadlines(1.0, 0.0)
     liveness.record_heartbeat("n1", 10.1)
-    assert liveness.take_expired_nodes(11.0) == [] and liveness.skip_checks_until(12.0)
-    assert liveness.take_expired_nodes(12.0) == [] and not liveness.skip_checks_until(13.0)
+    assert liveness.take_expired_nodes(11.0) == [] and liveness.try_skip_checks_until(12.0)
+    assert liveness.take_expired_nodes(12.0) == [] and not liveness.try_skip_checks_until(13.0)
     assert [liveness.take_expired_nodes(12.0 + tick / 4) for tick in range(1, 6)] == [[], [], [], [], ["n1"]]
 
 
 def test_the_checks_do_not_rest_after_a_connection_has_broken() -> None:
     liveness = HeartbeatDeadlines(15.0, 0.0)
     liveness.record_heartbeat("n1", 10.0)
-    assert liveness.skip_checks_until(11.0)
+    assert liveness.try_skip_checks_until(11.0)
     liveness.record_disconnect("n1", 10.5)
-    assert not liveness.skip_checks_until(11.0)
+    assert not liveness.try_skip_checks_until(11.0)

@@ -18,7 +18,7 @@ from orchestrator.core.dispatcher import session_service
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.fitness import UnfitNodeDetector
 from orchestrator.core.dispatcher.leader.watermark import SILENT_TICKS, AcknowledgementTable
-from orchestrator.core.dispatcher.session_service import NodeRates
+from orchestrator.core.dispatcher.session_service import NodeRateLimits
 from orchestrator.core.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.core.store.tables import NodeTable
 from tests.support.managers.dispatcher_worlds import BACK, node, task
@@ -563,7 +563,7 @@ async def test_a_node_cannot_claim_another_nodes_address_during_its_session() ->
 async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down() -> None:
     """Each session with another host name was written to the log, and every node's data plane rebuilt."""
     world = await initialized()
-    async with swarm_of(world.store, "m1", rates=NodeRates(sessions=(0.001, 2))) as swarm:
+    async with swarm_of(world.store, "m1", rates=NodeRateLimits(sessions=(0.001, 2))) as swarm:
         for number in range(3):
             flood = Agent(swarm, "n1", boot_id=f"boot-{number}", counter=number)
             async with flood.connected(swarm.managers["m1"]):
@@ -578,7 +578,7 @@ async def test_a_node_that_sends_all_the_time_is_read_slowly() -> None:
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED)))
     await world.commit(Create(task("t2", "n2", BACK, address=6, state=types.TASK_STATE_ASSIGNED)))
     async with (
-        swarm_of(world.store, "m1", rates=NodeRates(messages=(0.001, 100))) as swarm,
+        swarm_of(world.store, "m1", rates=NodeRateLimits(messages=(0.001, 100))) as swarm,
         Agent(swarm, "n1").connected(swarm.managers["m1"]) as flood,
     ):
         for sequence in range(1, 200):

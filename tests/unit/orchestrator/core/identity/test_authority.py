@@ -37,7 +37,7 @@ def names(pem: bytes) -> list[str]:
 def test_a_nodes_certificate_says_who_what_and_of_which_cluster(
     authority: RootAuthority, role: types_pb2.NodeRole.ValueType, unit: Role, tls_name: str
 ) -> None:
-    chain = authority.issue_node(new_key_and_request("x").csr_pem, "n1", role, now=NOW, validity=7200)
+    chain = authority.issue_node_certificate(new_key_and_request("x").csr_pem, "n1", role, now=NOW, validity=7200)
     peer = peer_from_certificate(chain)
     assert (peer.name, peer.role, peer.cluster_id) == ("n1", unit, "c1")
     assert names(chain) == ["n1", tls_name, "localhost"]
@@ -114,7 +114,7 @@ def test_weak_and_malformed_requests_are_refused(authority: RootAuthority) -> No
         (_request(ec.generate_private_key(ec.SECP192R1())), "must be ECDSA"),
     ):
         with pytest.raises(InvalidArgument, match=problem):
-            authority.issue_node(csr, "n1", types_pb2.NODE_ROLE_WORKER, now=NOW)
+            authority.issue_node_certificate(csr, "n1", types_pb2.NODE_ROLE_WORKER, now=NOW)
 
 
 def test_a_tampered_request_is_refused(authority: RootAuthority) -> None:
@@ -132,7 +132,7 @@ def test_a_tampered_request_is_refused(authority: RootAuthority) -> None:
         + b"-----END CERTIFICATE REQUEST-----\n"
     )
     with pytest.raises(InvalidArgument, match=r"not signed with its own key|not a PKCS 10"):
-        authority.issue_node(pem, "n1", types_pb2.NODE_ROLE_WORKER, now=NOW)
+        authority.issue_node_certificate(pem, "n1", types_pb2.NODE_ROLE_WORKER, now=NOW)
 
 
 def test_an_authority_is_restored_from_the_cluster(authority: RootAuthority) -> None:
@@ -145,7 +145,7 @@ def test_an_authority_is_restored_from_the_cluster(authority: RootAuthority) -> 
 
 def test_a_member_takes_only_a_certificate_for_its_key_and_of_its_ca(authority: RootAuthority) -> None:
     keys, others = new_key_and_request("a"), new_key_and_request("b")
-    chain = authority.issue_node(keys.csr_pem, "n1", types_pb2.NODE_ROLE_WORKER, now=NOW)
+    chain = authority.issue_node_certificate(keys.csr_pem, "n1", types_pb2.NODE_ROLE_WORKER, now=NOW)
     check_issued(keys.key_pem, chain, authority.certificate_pem)
     with pytest.raises(InternalError, match="another key"):
         check_issued(others.key_pem, chain, authority.certificate_pem)

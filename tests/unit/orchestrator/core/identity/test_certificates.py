@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2
 
 from orchestrator.core.identity import certificates
 from orchestrator.core.identity.certificates import (
-    UnlistedCertificates,
+    UnlistedCertificateRecorder,
     record_certificate,
     revoke_certificates,
 )
@@ -99,7 +99,7 @@ async def test_a_certificate_of_the_first_release_is_listed_when_it_is_used(
     log = LocalConsensus(store, node_id="m1", address="127.0.0.1:2378")
     transactions = Transactions(log, store, proposer="m1", clock=clock)
     await transactions.commit([Create(types_pb2.Cluster(id="cluster1"))])
-    unlisted = UnlistedCertificates(store, transactions, clock=clock)
+    unlisted = UnlistedCertificateRecorder(store, transactions, clock=clock)
     working = asyncio.create_task(unlisted.run())
     for name in ("ann", "bob", "ann"):
         unlisted.notice(users[name].peer)

@@ -420,14 +420,14 @@ class _Calls:
         self.asked.append(address)
         if self.failures:
             raise self.failures.pop(0)
-        chain = self.authority.issue_node(csr_pem, tls.peer.name, WORKER, now=time.time(), validity=3600)
+        chain = self.authority.issue_node_certificate(csr_pem, tls.peer.name, WORKER, now=time.time(), validity=3600)
         return enrolment_pb2.RenewResponse(certificate_pem=chain, ca_pem=self.authority.certificate_pem, role=WORKER)
 
 
 def member_files(authority: RootAuthority, directory: Path) -> TlsFiles:
     keys = new_key_and_request("n1")
     files = TlsFiles(directory)
-    chain = authority.issue_node(keys.csr_pem, "n1", WORKER, now=time.time(), validity=3600)
+    chain = authority.issue_node_certificate(keys.csr_pem, "n1", WORKER, now=time.time(), validity=3600)
     files.write(keys.key_pem, chain, authority.certificate_pem)
     return files
 

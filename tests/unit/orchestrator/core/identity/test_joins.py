@@ -8,7 +8,7 @@ from swarm.v1.enrolment_pb2 import JoinRequest
 
 from orchestrator.api.forwarding.channels import agent_address
 from orchestrator.core.allocator import Rotation, step
-from orchestrator.core.dispatcher.leader.nodes import PendingNodeChanges, Ready
+from orchestrator.core.dispatcher.leader.nodes import NodeReady, PendingNodeChanges
 from orchestrator.core.identity.joins import check_join
 from orchestrator.core.identity.membership import check_node_may_change_address, join_changes
 from orchestrator.core.objects.networks import create_network
@@ -41,7 +41,7 @@ def joined(snapshot: Snapshot, node_id: str, address: str = HOME, **options: obj
 
 def described(snapshot: Snapshot, node_id: str, **fields: object) -> Snapshot:
     intents = PendingNodeChanges()
-    intents.put(node_id, Ready("boot", types.NodeDescription(hostname=node_id, engine_version="1", **fields)))
+    intents.put(node_id, NodeReady("boot", types.NodeDescription(hostname=node_id, engine_version="1", **fields)))
     return snapshot.with_changes(intents.changes(snapshot, 0.0))
 
 

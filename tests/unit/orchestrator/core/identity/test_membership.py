@@ -6,11 +6,11 @@ from swarm.identity.peers import ANONYMOUS_PEER, JOINING_GRACE, LOCAL_PEER, Peer
 from swarm.v1 import types_pb2
 
 from orchestrator.core.identity.membership import (
+    check_join_address_is_reachable,
     check_node_may_change_address,
-    check_reachable,
     manager_addresses,
     new_node,
-    split_advertised,
+    split_advertised_address,
     with_role,
 )
 from orchestrator.core.identity.revocation import check_not_removed_by_recovery, is_demoted, is_revoked, revoke_node
@@ -60,22 +60,22 @@ def test_a_host_inside_a_networks_subnet_does_not_join(snapshot: Snapshot) -> No
     with pytest.raises(
         FailedPrecondition, match=r'"h2" has the address 10.7.0.2, .*of network "mine".* remove network'
     ):
-        check_reachable(taken, "h2", "10.7.0.2")
-    check_reachable(taken, "h2", "10.8.0.2:2378")
+        check_join_address_is_reachable(taken, "h2", "10.7.0.2")
+    check_join_address_is_reachable(taken, "h2", "10.8.0.2:2378")
     default = next(copy_of(network) for network in snapshot.networks if network.spec.name == "default")
     default.subnet = "10.0.0.0/20"
     with pytest.raises(FailedPrecondition, match=r'10.0.0.0/20, the subnet of network "default".*--default-addr-pool'):
-        check_reachable(snapshot.with_changes([Update(default)]), "h2", "10.0.3.2")
+        check_join_address_is_reachable(snapshot.with_changes([Update(default)]), "h2", "10.0.3.2")
 
 
 def test_a_host_that_only_itself_can_reach_joins_a_swarm_on_the_same_host_only(snapshot: Snapshot) -> None:
     with pytest.raises(InvalidArgument, match=r'"h2" advertises 127.0.0.1, at which no other host reaches it'):
-        check_reachable(snapshot, "h2", "127.0.0.1")
+        check_join_address_is_reachable(snapshot, "h2", "127.0.0.1")
     alone = Snapshot().with_changes(beginning(types_pb2.ClusterSpec(), "127.0.0.1"))
-    check_reachable(alone, "h2", "127.0.0.1:2379")
+    check_join_address_is_reachable(alone, "h2", "127.0.0.1:2379")
     named = Snapshot().with_changes(beginning(types_pb2.ClusterSpec(), "host1.test"))
     with pytest.raises(InvalidArgument, match="at which no other host reaches it"):
-        check_reachable(named, "h2", "127.0.0.1")
+        check_join_address_is_reachable(named, "h2", "127.0.0.1")
 
 
 @pytest.mark.parametrize(
@@ -88,13 +88,13 @@ def test_a_host_that_only_itself_can_reach_joins_a_swarm_on_the_same_host_only(s
     ],
 )
 def test_advertised_addresses(text: str, parts: tuple[str, int]) -> None:
-    assert split_advertised(text) == parts
+    assert split_advertised_address(text) == parts
 
 
 @pytest.mark.parametrize("text", ["", ":1", "a:b", "a:0", "a:70000"])
 def test_malformed_advertised_addresses(text: str) -> None:
     with pytest.raises(InvalidArgument):
-        split_advertised(text)
+        split_advertised_address(text)
 
 
 def peer(name: str, role: Role = Role.WORKER, *, cluster: str = "c1", age: float = 1e6) -> Peer:
@@ -203,5 +203,5 @@ def test_a_join_does_not_scan_the_nodes(snapshot: Snapshot, monkeypatch: pytest.
     """Its cost would grow with the swarm."""
     monkeypatch.setattr(type(snapshot.nodes), "__iter__", lambda _: pytest.fail("all nodes were scanned"))
     with pytest.raises(InvalidArgument, match="no other host reaches it"):
-        check_reachable(snapshot, "new", "127.0.0.1")
+        check_join_address_is_reachable(snapshot, "new", "127.0.0.1")
     assert manager_addresses(snapshot) == ["10.1.0.1:2378"]

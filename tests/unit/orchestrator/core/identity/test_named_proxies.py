@@ -10,7 +10,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
-from orchestrator.core.identity.membership import bootstrap_objects, join_changes, require_cluster
+from orchestrator.core.identity.membership import bootstrap_changes, join_changes, require_cluster
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings.routes.proxies import proxy_findings
@@ -26,7 +26,7 @@ class Swarm(Api):
 
     async def begin(self, *constraints: str) -> Swarm:
         spec = types.ClusterSpec(name="default", proxy={"constraints": constraints})
-        first = bootstrap_objects(
+        first = bootstrap_changes(
             spec,
             cluster_id="c",
             authority=self.authority,

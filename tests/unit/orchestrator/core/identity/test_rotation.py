@@ -27,8 +27,8 @@ from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlS
 
 from orchestrator.core.identity import rotation
 from orchestrator.core.identity.authority import RootAuthority, create_successor, join_token, key_pem
-from orchestrator.core.identity.membership import bootstrap_objects, new_node
-from orchestrator.core.identity.rotation import check_may_rotate, is_rotating, progress, step
+from orchestrator.core.identity.membership import bootstrap_changes, new_node
+from orchestrator.core.identity.rotation import check_may_rotate, end_rotation_if_due, is_rotating, progress
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from tests.support.clock import ManualClock
 from tests.support.managers.api import Api
@@ -70,7 +70,7 @@ def own_ca(
 
 def node_of(authority: RootAuthority, name: str = "m1") -> TlsMaterial:
     keys = new_key_and_request(name)
-    chain = authority.issue_node(keys.csr_pem, name, MANAGER, now=time.time())
+    chain = authority.issue_node_certificate(keys.csr_pem, name, MANAGER, now=time.time())
     check_issued(keys.key_pem, chain, authority.certificate_pem)
     return TlsMaterial(keys.key_pem, chain, authority.certificate_pem)
 
@@ -146,7 +146,7 @@ def former() -> RootAuthority:
 @pytest.fixture
 def begun(former: RootAuthority) -> Snapshot:
     """Two nodes with certificates of the former CA, and a rotation that has just begun."""
-    changes = bootstrap_objects(
+    changes = bootstrap_changes(
         types_pb2.ClusterSpec(), cluster_id="c1", authority=former, node_id="m1", hostname="host1", address="10.1.0.1",
         availability=types_pb2.AVAILABILITY_ACTIVE, ids=iter(("n1", "n2")).__next__,
     )  # fmt: skip
@@ -176,25 +176,25 @@ def test_the_former_ca_is_dropped_when_all_nodes_have_renewed(begun: Snapshot, f
     waiting = progress(one)
     assert waiting is not None
     assert (waiting.nodes, waiting.renewed, list(waiting.waiting_for)) == (2, 1, ["host2"])
-    assert step(one, NOW, SECRET).changes == ()
+    assert end_rotation_if_due(one, NOW, SECRET).changes == ()
     with pytest.raises(FailedPrecondition, match="1 of 2 nodes have renewed their certificates; wait for host2"):
         check_may_rotate(one)
     both = renew(one, "w1")
-    ended = both.with_changes(step(both, NOW, SECRET).changes)
+    ended = both.with_changes(end_rotation_if_due(both, NOW, SECRET).changes)
     assert ended.cluster is not None and begun.cluster is not None
     assert not is_rotating(ended.cluster) and progress(ended) is None
     assert begun.cluster.ca.certificate_pem == ended.cluster.ca.certificate_pem + former.certificate_pem
     assert [each.serial for each in ended.cluster.certificates] == ["02"]
-    assert step(ended, NOW, SECRET).changes == ()
+    assert end_rotation_if_due(ended, NOW, SECRET).changes == ()
     check_may_rotate(ended)
 
 
 def test_a_node_that_is_down_can_come_back_until_its_certificate_has_expired(begun: Snapshot) -> None:
     one = renew(begun, "m1")
-    decision = step(one, NOW + 89 * DAY, SECRET)
+    decision = end_rotation_if_due(one, NOW + 89 * DAY, SECRET)
     assert decision.changes == ()
     assert decision.wake_at == pytest.approx(NOW + 90 * DAY, abs=2)
-    assert step(one, NOW + 90 * DAY + 1, SECRET).changes
+    assert end_rotation_if_due(one, NOW + 90 * DAY + 1, SECRET).changes
 
 
 def test_join_tokens_name_the_ca_that_all_members_trust(begun: Snapshot, former: RootAuthority) -> None:
@@ -202,7 +202,7 @@ def test_join_tokens_name_the_ca_that_all_members_trust(begun: Snapshot, former:
     before = join_token(former.certificate_pem, begun.cluster.join_secrets.worker)
     assert join_token(begun.cluster.ca.certificate_pem, begun.cluster.join_secrets.worker) == before
     both = renew(renew(begun, "m1"), "w1")
-    ended = both.with_changes(step(both, NOW, SECRET).changes).cluster
+    ended = both.with_changes(end_rotation_if_due(both, NOW, SECRET).changes).cluster
     assert ended is not None
     old, new = parse_token(before), parse_token(join_token(ended.ca.certificate_pem, ended.join_secrets.worker))
     assert old.digest != new.digest and old.secret != new.secret
@@ -214,7 +214,7 @@ def test_open_connections_of_the_former_ca_end_with_it(begun: Snapshot, former: 
     later = old.issued_at + 3600
     check_authority(begun.cluster, old, later)
     both = renew(renew(begun, "m1"), "w1")
-    ended = both.with_changes(step(both, NOW, SECRET).changes)
+    ended = both.with_changes(end_rotation_if_due(both, NOW, SECRET).changes)
     with pytest.raises(Unauthenticated, match="signed by a CA that the swarm has replaced"):
         check_authority(ended.cluster, old, later)
     with pytest.raises(CertificateOutdated, match="replaced its CA"):  # on this error, the client renews by itself
@@ -234,7 +234,9 @@ async def test_the_leader_ends_the_rotation_after_a_failed_write(
     commit = AsyncMock(wraps=api.transactions.commit, side_effect=[Unavailable("no quorum"), DEFAULT])
     monkeypatch.setattr(api.transactions, "commit", commit)
     monkeypatch.setattr(rotation, "RETRY", 0)
-    keeper = rotation.RotationKeeper(api.store, api.transactions, clock=ManualClock(NOW + 91 * DAY), new_secret=SECRET)
+    keeper = rotation.RotationFinisher(
+        api.store, api.transactions, clock=ManualClock(NOW + 91 * DAY), new_secret=SECRET
+    )
     keeping = asyncio.create_task(keeper.run())
     await until(lambda: keeping.done() or not is_rotating(api.snapshot.cluster))
     assert not keeping.done() and commit.await_count == 2

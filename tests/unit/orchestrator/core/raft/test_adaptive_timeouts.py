@@ -19,7 +19,7 @@ class Leader:
             self.now += self.adaptive.timings.heartbeat
             for node_id, seconds in answers.items():
                 self.adaptive.record_response_time(node_id, seconds, self.now)
-            self.adaptive.adjust(answers, needed)
+            self.adaptive.rescale_if_delay_changed(answers, needed)
         return self.adaptive.timings.election_min
 
 
@@ -58,7 +58,7 @@ def test_followers_wait_as_long_as_the_leader_counts_on_also_if_they_lead_next()
     leader, follower = Leader(), Leader()
     leader.election_after(WINDOW, b=0.5)
     follower.adaptive.adopt_leader_delay(leader.adaptive.delay)
-    follower.adaptive.adjust((), 1)
+    follower.adaptive.rescale_if_delay_changed((), 1)
     assert follower.adaptive.timings == leader.adaptive.timings
     assert follower.election_after(1, c=0.02) == leader.adaptive.timings.election_min
 

@@ -233,7 +233,7 @@ def test_a_full_disk_is_reported_before_anything_changes() -> None:
     disk.capacity = disk.used()
     with pytest.raises(DiskFull):
         journal.reserve(10_000)
-    assert not journal.dirty
+    assert not journal.has_unsynced_records
     journal.setCurrentTerm(2, "a")  # the margin that was kept
     journal.sync()
     disk.capacity = 1 << 30

@@ -26,9 +26,11 @@ def nodes(*places: str) -> list[types.Node]:
 def test_each_task_that_goes_is_the_most_crowded_of_the_rest(node_ids: list[str]) -> None:
     snapshot = make.world(*nodes("ax", "ax", "ay", "bx", "by", ""))
     left = dict(enumerate(node_ids))
-    for index in TaskSpread(snapshot, PREFERENCES, node_ids).most_crowded_first():
+    for index in TaskSpread(snapshot, PREFERENCES, node_ids).task_indexes_in_removal_order():
         spread = TaskSpread(snapshot, PREFERENCES, left.values())
-        assert index == max(left, key=lambda each: (spread.task_counts_around(snapshot.nodes[left[each]]), each))
+        assert index == max(
+            left, key=lambda each: (spread.task_counts_in_branches_and_node(snapshot.nodes[left[each]]), each)
+        )
         del left[index]
     assert not left
 
@@ -37,7 +39,7 @@ def test_the_work_for_each_task_does_not_grow_with_the_service() -> None:
     snapshot = make.world(*nodes(*["ax", "ay", "bx"] * 100))
     node_ids = list(snapshot.nodes.ids()) * 10
     with at_most_lines(30 * len(node_ids)):
-        assert len(TaskSpread(snapshot, PREFERENCES, node_ids).most_crowded_first()) == 3000
+        assert len(TaskSpread(snapshot, PREFERENCES, node_ids).task_indexes_in_removal_order()) == 3000
 
 
 def targets(places: list[str], replicas: list[str], *, source: str = "data-{{.Task.Slot}}") -> Counter[str]:

@@ -16,7 +16,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from orchestrator.core.store import Create, Snapshot, Store, kinds
 from orchestrator.core.teams.admission import check_spec
 from orchestrator.core.teams.pushes import uses_needing_approval
-from orchestrator.core.teams.sources import check_published_image_names, limit_build_request
+from orchestrator.core.teams.sources import check_and_limit_git_build_request, check_published_image_names
 from orchestrator.features.delivery.releases import recipes
 
 PUSH = Peer("git:blog", Role.USER, "c", session="d", followed_stack="blog")
@@ -133,7 +133,7 @@ def test_a_limited_use_opens_nothing_more(now: str, pushed: types.ServiceSpec) -
 
 def build(snapshot: Snapshot, tag: str, network: str = "") -> BuildOptions:
     asked = BuildInput(options=BuildOptions(tags=[tag], network=network)).SerializeToString()
-    return BuildInput.FromString(limit_build_request(snapshot, PUSH, asked)).options
+    return BuildInput.FromString(check_and_limit_git_build_request(snapshot, PUSH, asked)).options
 
 
 @pytest.mark.parametrize("tag", ["bank-web", "bank-new", "shop/web", "base", "nginx", "registry.test/old"])

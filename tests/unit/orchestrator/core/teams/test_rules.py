@@ -21,7 +21,7 @@ from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, k
 from orchestrator.core.teams.admission import check_may_enter_task, check_spec
 from orchestrator.core.teams.builds import check_and_limit_request
 from orchestrator.core.teams.images import image_rights
-from orchestrator.core.teams.settings import check_settings, listed_fields
+from orchestrator.core.teams.settings import check_settings, fields_members_may_set
 from tests.support.managers.api import Api, web
 from tests.support.managers.marked_world import types_within
 
@@ -55,7 +55,7 @@ def test_every_field_was_considered() -> None:
         f"{message.name}.{name}"
         for spec in specs
         for message in types_within(spec.DESCRIPTOR)
-        for name in set(message.fields_by_name) - listed_fields(message.name)
+        for name in set(message.fields_by_name) - fields_members_may_set(message.name)
         if not message.GetOptions().map_entry
         and message.name not in ("BuildLimits", "Egress", "ImageRights", "DebugShell")
     }

@@ -17,7 +17,7 @@ from tests.support.waiting import until
 
 def since(dates: FindingDates, kind: Kind, now: float, own: float = 0.0) -> int:
     found = finding("service", "web", kind, "", "", since=own)
-    dates.fill_in([found], now)
+    dates.fill_in_missing_dates([found], now)
     return found.since.seconds
 
 
@@ -43,7 +43,7 @@ async def test_a_manager_that_is_not_asked_dates_findings_too(tmp_path: Path, mo
     monkeypatch.setattr(observer, "DATES_INTERVAL", 0.001)
     api, file = await Api().start(), tmp_path / "findings.json"
     api.observer.dates, began = FindingDates(file), api.clock.wall()
-    watching = asyncio.create_task(api.observer.watch_findings())
+    watching = asyncio.create_task(api.observer.update_dates_periodically())
     await until(file.exists)
     await api.transactions.commit(service(api)[1])
     await until(lambda: "web" in file.read_text())

@@ -8,7 +8,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.volumes.primaries import VolumePrimaries, decide_primary
 from orchestrator.core.store import Create, Store, Update, copy_of, merge_changes
 from orchestrator.core.store.faults import STRICT
-from orchestrator.core.volumes.contents import conflict_on
+from orchestrator.core.volumes.contents import contents_conflict_on_node
 from orchestrator.core.volumes.copies import choose_copy_nodes
 from orchestrator.core.volumes.failover import copy_for_failover
 from orchestrator.core.volumes.primary_nodes import default_copy_to_promote
@@ -159,7 +159,7 @@ def test_a_copy_with_a_known_difference_gives_way(copies: list[tuple[int, int]],
     data.home.promoted_node_id = chosen
     decide_primary(snapshot, data, NOW, 0)
     assert (data.home.node_id, data.home.comparison.finished_at.seconds) == (chosen, int(chosen[1]))
-    assert conflict_on(snapshot.with_changes([Update(data)]), "data", snapshot.nodes[chosen]) is None
+    assert contents_conflict_on_node(snapshot.with_changes([Update(data)]), "data", snapshot.nodes[chosen]) is None
 
 
 def test_a_differing_copy_takes_over_if_the_other_lacks_writes_of_the_backup() -> None:

@@ -4,7 +4,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.volumes.primaries import decide_primary
-from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Remove, Snapshot, copy_of, kinds
 from orchestrator.core.volumes.removed_nodes import record_data_of_removed_node
 from tests.support.snapshots.volumes import node, service, task, volume, world
@@ -22,7 +22,7 @@ def after_removal(snapshot: Snapshot) -> types.VolumeHome:
     snapshot = snapshot.with_changes(
         [Remove(kinds.NODE, "n1"), *record_data_of_removed_node(snapshot, snapshot.nodes["n1"], 2000.0)]
     )
-    data = copy_of(volume_named(snapshot, "data"))
+    data = copy_of(stored_volume_or_placeholder(snapshot, "data"))
     if data.id:
         decide_primary(snapshot, data, 2000.0, 0)
     return data.home

@@ -46,11 +46,13 @@ class Swarm:
         assert diff is not None
         for node_id, mirror in self._held.items():
             mirror.take(
-                wire.messages(diff.changes_for_node(node_id).values(), epoch=1, index=diff.index, complete=False)
+                wire.serialize_manager_messages(
+                    diff.changes_for_node(node_id).values(), epoch=1, index=diff.index, complete=False
+                )
             )
             whole = ReferenceMirror()
             whole.take(
-                wire.messages(
+                wire.serialize_manager_messages(
                     AssignmentTracker(self.snapshot).all_assignments_of(node_id), epoch=1, index=1, complete=True
                 )
             )

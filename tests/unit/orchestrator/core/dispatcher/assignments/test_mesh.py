@@ -16,7 +16,7 @@ from tests.support.managers.dispatcher_worlds import BACK, INGRESS, World, revis
 
 
 def as_set(fragments: list[bytes], index: int, *, complete: bool = False) -> dispatcher.Assignments:
-    (message,) = wire.messages(fragments, epoch=1, index=index, complete=complete)
+    (message,) = wire.serialize_manager_messages(fragments, epoch=1, index=index, complete=complete)
     return dispatcher.ManagerMessage.FromString(message).assignments
 
 

@@ -124,7 +124,9 @@ async def test_nodes_hold_true_and_sufficient_samples_in_any_history(seed: int) 
         elif rng.random() < 0.3:
             nodes.connect(chosen)
         else:
-            nodes.send(chosen, *nodes.mirrors.samples.set_wanted_groups(chosen, set(rng.sample(groups, 2))).values())
+            nodes.send(
+                chosen, *nodes.mirrors.samples.set_wanted_large_services(chosen, set(rng.sample(groups, 2))).values()
+            )
         plain = AssignmentTracker(nodes.mirrors.snapshot)
         for reader, held in nodes.held.items():
             check(reader, held, plain)

@@ -101,7 +101,7 @@ async def test_standalone_containers_are_known_on_their_networks() -> None:
         assert diff is not None
         for node_id, held in (("n1", mirror), ("n2", other)):
             held.take(
-                wire.messages(
+                wire.serialize_manager_messages(
                     list(diff.changes_for_node(node_id).values()), epoch=1, index=mirrors.index, complete=False
                 )
             )
@@ -151,7 +151,11 @@ async def test_a_node_does_not_hear_of_a_global_task_before_it_is_assigned() -> 
     placed.status.state = types.TASK_STATE_ASSIGNED
     diff = mirrors.apply(await world.commit(Update(placed)), [(kinds.TASK, "t1")])
     assert diff is not None
-    mirror.take(wire.messages(list(diff.changes_for_node("n1").values()), epoch=1, index=mirrors.index, complete=False))
+    mirror.take(
+        wire.serialize_manager_messages(
+            list(diff.changes_for_node("n1").values()), epoch=1, index=mirrors.index, complete=False
+        )
+    )
     assert mirror.names(TASK) == {"t1"}
     assert mirror.objects == complete(mirrors, "n1").objects
 
@@ -315,7 +319,11 @@ async def test_only_nodes_whose_tasks_name_an_object_get_it() -> None:
         ended = SetTaskStatus("t1", types.TaskStatus(state=types.TASK_STATE_COMPLETE))
         diff = mirrors.apply(await world.commit(ended), [(kinds.TASK, "t1")])
         assert diff is not None
-        first.take(wire.messages(diff.changes_for_node("n1").values(), epoch=1, index=diff.index, complete=False))
+        first.take(
+            wire.serialize_manager_messages(
+                diff.changes_for_node("n1").values(), epoch=1, index=diff.index, complete=False
+            )
+        )
         assert first.names(OTHER) == complete(mirrors, "n1").names(OTHER) == set()
         assert first.names(REVISION) == {"r1"}
 
@@ -342,7 +350,9 @@ async def _random_history(rng: random.Random) -> None:
         for node_id in nodes:
             changes = diff.changes_for_node(node_id)
             assert not changes or concerned is None or node_id in concerned
-            held[node_id].take(wire.messages(changes.values(), epoch=1, index=diff.index, complete=False))
+            held[node_id].take(
+                wire.serialize_manager_messages(changes.values(), epoch=1, index=diff.index, complete=False)
+            )
         fresh = AssignmentTracker(events.snapshot)
         for node_id in nodes:
             wanted = _without_reported(complete(fresh, node_id))
@@ -454,7 +464,11 @@ async def test_only_nodes_with_tasks_of_a_service_get_its_logins() -> None:
     for change, names in zip(changes, ({"swarm.v1.ServiceLogins/web"}, set()), strict=True):
         diff = mirrors.apply(await world.commit(change), [(kinds.SERVICE_LOGINS, "web")])
         assert diff is not None and diff.affected_nodes() == {"n1"}
-        first.take(wire.messages(diff.changes_for_node("n1").values(), epoch=1, index=diff.index, complete=False))
+        first.take(
+            wire.serialize_manager_messages(
+                diff.changes_for_node("n1").values(), epoch=1, index=diff.index, complete=False
+            )
+        )
         assert first.names(OTHER) == complete(mirrors, "n1").names(OTHER) == names
         assert all(found.memory_only for key, found in first.objects.items() if key.kind == OTHER)
         assert complete(mirrors, "n2").names(OTHER) == set()

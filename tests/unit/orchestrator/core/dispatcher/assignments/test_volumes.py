@@ -31,13 +31,13 @@ async def test_each_node_hears_of_the_volumes_that_it_has_or_had() -> None:
         assert diff is not None
         for node_id, mirror in held.items():
             mirror.take(
-                wire.messages(
+                wire.serialize_manager_messages(
                     list(diff.changes_for_node(node_id).values()), epoch=1, index=mirrors.index, complete=False
                 )
             )
             whole = ReferenceMirror()
             fresh = AssignmentTracker(mirrors.snapshot).all_assignments_of(node_id)
-            whole.take(wire.messages(fresh, epoch=1, index=mirrors.index, complete=True))
+            whole.take(wire.serialize_manager_messages(fresh, epoch=1, index=mirrors.index, complete=True))
             assert mirror.names(dispatcher.ASSIGNED_KIND_OTHER) == whole.names(dispatcher.ASSIGNED_KIND_OTHER)
         return [node_id for node_id in NODES if held[node_id].names(dispatcher.ASSIGNED_KIND_OTHER)]
 

@@ -14,7 +14,7 @@ def parsed(data: bytes) -> dispatcher.Assignments:
 def test_changes_and_removals_arrive_as_they_were() -> None:
     peer = dispatcher.AssignedObject(peer=dispatcher.NodePeer(node_id="n1", name="x" * 300))
     fragments = [wire.change_fragment(peer), wire.removal_fragment(wire.endpoint_key("net", "t1"))]
-    (data,) = wire.messages(fragments, epoch=3, index=1 << 40, complete=True)
+    (data,) = wire.serialize_manager_messages(fragments, epoch=3, index=1 << 40, complete=True)
     assignments = dispatcher.ManagerMessage.FromString(data).assignments
     assert (assignments.epoch, assignments.index, assignments.complete, assignments.more) == (3, 1 << 40, True, False)
     assert list(assignments.changes) == [peer]
@@ -22,7 +22,7 @@ def test_changes_and_removals_arrive_as_they_were() -> None:
 
 
 def test_an_empty_set_is_one_message() -> None:
-    (data,) = wire.messages([], epoch=1, index=5, complete=True)
+    (data,) = wire.serialize_manager_messages([], epoch=1, index=5, complete=True)
     assert parsed(data) == dispatcher.Assignments(epoch=1, index=5, complete=True)
 
 
@@ -31,7 +31,7 @@ def test_a_large_set_is_cut_into_messages_below_the_limit() -> None:
         dispatcher.AssignedObject(peer=dispatcher.NodePeer(node_id=f"n{number}", name="x" * 1000))
         for number in range(5000)
     ]
-    chunks = list(wire.messages(map(wire.change_fragment, peers), epoch=1, index=9, complete=True))
+    chunks = list(wire.serialize_manager_messages(map(wire.change_fragment, peers), epoch=1, index=9, complete=True))
     assert len(chunks) == 2
     assert all(len(chunk) < 4 << 20 for chunk in chunks)
     sets = [parsed(chunk) for chunk in chunks]

@@ -8,7 +8,7 @@ from swarm.basics.errors import Unavailable
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.dispatcher.leader.leases import LeaseGranter, leased_volumes
+from orchestrator.core.dispatcher.leader.leases import LeaseGranter, volume_ids_to_lease
 from orchestrator.core.store import Create, Snapshot
 from tests.support.managers.dispatcher_worlds import World
 from tests.support.managers.dispatchers import Agent, swarm_of
@@ -28,7 +28,7 @@ def volume(id_: str, primary: str, *, failover: bool = True, leaving: bool = Fal
 def test_only_the_primary_gets_a_lease_and_not_while_the_volume_leaves() -> None:
     volumes = volume("a", "n1"), volume("b", "n2"), volume("c", "n1", leaving=True), volume("d", "n1", failover=False)
     snapshot = Snapshot().with_changes([Create(each) for each in volumes])
-    assert [leased_volumes(snapshot, node_id) for node_id in ("n1", "n2", "n3")] == [["a"], ["b"], []]
+    assert [volume_ids_to_lease(snapshot, node_id) for node_id in ("n1", "n2", "n3")] == [["a"], ["b"], []]
 
 
 async def test_each_request_is_answered_after_a_check_that_began_later() -> None:

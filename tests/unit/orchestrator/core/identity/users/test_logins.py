@@ -9,7 +9,7 @@ from swarm.v1.users_pb2 import Credential, IdentityProvider, JobTrust, Rights, U
 
 from orchestrator.core.identity.users import credentials, logins
 from orchestrator.core.identity.users.credentials import DAY, HOUR, MAX_PER_TYPE
-from orchestrator.core.identity.users.rights import MAX_BEHIND, check_rights_are_current, with_current_rights
+from orchestrator.core.identity.users.rights import MAX_BEHIND, refuse_user_if_manager_is_stale, with_current_rights
 from orchestrator.core.store import Create, Remove, kinds
 from orchestrator.validation.users import check_user_name
 from orchestrator.wording.users import login_status_of
@@ -30,7 +30,7 @@ async def api() -> Api:
 async def issue(api: Api, type_: int, expires_at: float, *, ends_at: float = 0.0, now: float = 0.0) -> str:
     token = api.ids() + api.ids()
     new = credentials.new_credential(token, ANN, type_, expires_at, ends_at)
-    await api.transactions.commit(credentials.add(api.snapshot, new, now))
+    await api.transactions.commit(credentials.store_credential_and_drop_expired(api.snapshot, new, now))
     return token
 
 
@@ -87,7 +87,7 @@ async def test_lists_tell_who_can_log_in_and_who_did(api: Api) -> None:
     user = User(id=ANN.id)
 
     def standing(now: float) -> tuple[str, str]:
-        return login_status_of(user, credentials.access_of_users(api.snapshot, now), now)[:2]
+        return login_status_of(user, credentials.credential_kinds_and_last_logins(api.snapshot, now), now)[:2]
 
     start = api.clock.wall()
     assert standing(start) == ("none", "-")
@@ -98,7 +98,7 @@ async def test_lists_tell_who_can_log_in_and_who_did(api: Api) -> None:
     assert not logins.log_in_by_token(api.snapshot, token, "", start + 2 * DAY + 1).changes
     assert standing(start + 4 * DAY) == ("token", "2 days ago")
     others = credentials.new_credential(api.ids() + api.ids(), User(id="u2"), Credential.TOKEN, start + 99 * DAY)
-    await api.transactions.commit(credentials.add(api.snapshot, others, start + 9 * DAY))
+    await api.transactions.commit(credentials.store_credential_and_drop_expired(api.snapshot, others, start + 9 * DAY))
     assert standing(start + 9 * DAY) == ("token expired", "7 days ago")
 
 
@@ -117,8 +117,8 @@ async def test_a_manager_that_is_behind_sends_users_elsewhere(api: Api) -> None:
     with pytest.raises(Unauthenticated):
         with_current_rights(api.snapshot, replace(peer, session_index=api.snapshot.index), 0)
     with pytest.raises(Unavailable):
-        check_rights_are_current(peer, MAX_BEHIND + 1)
-    check_rights_are_current(LOCAL_PEER, DAY)
+        refuse_user_if_manager_is_stale(peer, MAX_BEHIND + 1)
+    refuse_user_if_manager_is_stale(LOCAL_PEER, DAY)
 
 
 async def test_a_name_from_a_provider_never_leads_to_another_user(api: Api) -> None:

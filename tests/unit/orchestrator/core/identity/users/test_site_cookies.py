@@ -14,8 +14,8 @@ from orchestrator.core.identity.users.site_cookies import (
     CODE_SECONDS,
     MAX_COOKIES,
     add_login_code,
-    proxy_login,
     redeem_code,
+    session_details_for_proxies,
 )
 from orchestrator.core.store import Create, Remove, Snapshot, Store, Update, kinds
 
@@ -45,7 +45,7 @@ def test_a_code_is_only_for_a_site_of_the_users_teams(host: str) -> None:
 
 
 def test_a_code_works_once_and_soon_for_its_browser_and_host() -> None:
-    assert proxy_login(with_code(), "s") is None
+    assert session_details_for_proxies(with_code(), "s") is None
     for other in ({"now": CODE_SECONDS}, {"state": "x"}, {"host": "b.shop.test"}, {"code": "s.x"}, {"code": ""}):
         with pytest.raises(Unauthenticated):
             redeemed(with_code(), **other)
@@ -62,7 +62,7 @@ def test_only_a_digest_goes_to_the_proxies(digest: str) -> None:
 
 def test_a_cookie_ends_with_its_session_or_rights_or_after_too_many_others() -> None:
     snapshot = redeemed(with_code())
-    login = proxy_login(snapshot, "s")
+    login = session_details_for_proxies(snapshot, "s")
     assert (login.user, login.teams, login.cookies[0].expires_at.seconds) == ("ann", ["shop"], 1000)
     for change in (
         credentials.end(snapshot.table(kinds.CREDENTIAL)["s"]),
@@ -70,10 +70,10 @@ def test_a_cookie_ends_with_its_session_or_rights_or_after_too_many_others() -> 
         Update(User(id="u", spec=UserSpec(name="ann"))),
         Update(User(id="u", spec=UserSpec(name="ann", rights=RIGHTS, disabled=True))),
     ):
-        assert proxy_login(snapshot.with_changes([change]), "s") is None
+        assert session_details_for_proxies(snapshot.with_changes([change]), "s") is None
     for _ in range(MAX_COOKIES):
         snapshot = with_code(snapshot)
-    assert proxy_login(snapshot, "s") is None
+    assert session_details_for_proxies(snapshot, "s") is None
 
 
 def test_a_refusal_does_not_begin_with_the_host_which_its_page_would_capitalise() -> None:

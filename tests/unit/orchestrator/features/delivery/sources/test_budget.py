@@ -74,8 +74,8 @@ async def test_lent_workspaces_take_the_room_of_idle_ones_and_only_queued_ones_a
     ):
         write(running, "12")
         write(first, "1")
-        with kept.waiting_for_deployment(first):
+        with kept.mark_as_queued(first):
             write(second, "12")
-            with kept.waiting_for_deployment(second):
+            with kept.mark_as_queued(second):
                 assert [each.bytes_on_disk // UNIT for each in (running, first, second)] == [2, 1, 0]
                 assert [contents(kept, name) for name in "ab"] == ["", "b"]

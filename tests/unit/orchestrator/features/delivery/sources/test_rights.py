@@ -18,7 +18,7 @@ from swarm.v1.teams_pb2 import Team, TeamLimits, TeamSpec
 from orchestrator.core.identity.users.rights import with_current_rights
 from orchestrator.core.objects.sources import check_update
 from orchestrator.core.store import Create, Snapshot, Store
-from orchestrator.core.teams.sources import admit_release, limit_build_request
+from orchestrator.core.teams.sources import check_and_fill_git_deploy_request, check_and_limit_git_build_request
 from orchestrator.features.delivery.sources import repository
 from orchestrator.features.delivery.sources.repository import allowed_lfs_addresses, may_connect
 from orchestrator.validation.sources import check_source_spec, server_of
@@ -51,8 +51,8 @@ def test_the_certificate_only_builds_and_releases_its_stack(snapshot: Snapshot) 
     }  # fmt: skip
     assert not any(allowed(peer, "/swarm.v1.Control/ListObjects", ActionTarget(kind)) for kind in ("user", "source"))
     with pytest.raises(PermissionDenied, match="only the stack"):
-        admit_release(snapshot, peer, DeployStackRequest(name="shop-other"))
-    admit_release(snapshot, peer, request := DeployStackRequest(name="shop", commit="f" * 40))
+        check_and_fill_git_deploy_request(snapshot, peer, DeployStackRequest(name="shop-other"))
+    check_and_fill_git_deploy_request(snapshot, peer, request := DeployStackRequest(name="shop", commit="f" * 40))
     assert request.commit == "abc1234"
 
 
@@ -73,7 +73,7 @@ def test_files_that_were_rolled_back_during_their_build_are_not_released() -> No
     source.status.deployments[0].inputs = "files"
     source.status.rolled_back.append("files")
     with pytest.raises(FailedPrecondition, match="the same files were rolled back before"):
-        admit_release(state(source), CERTIFIED, DeployStackRequest(name="shop"))
+        check_and_fill_git_deploy_request(state(source), CERTIFIED, DeployStackRequest(name="shop"))
 
 
 def test_the_certificate_ends_with_its_process() -> None:
@@ -95,7 +95,10 @@ def test_a_source_does_not_pass_to_another_owner(snapshot: Snapshot) -> None:
 def test_each_build_has_a_memory_limit_unless_an_administrator_removed_it() -> None:
     def limit(snapshot: Snapshot) -> int:
         asked = BuildInput(options=BuildOptions(memory_bytes=1 << 40)).SerializeToString()
-        return BuildInput.FromString(limit_build_request(snapshot, CERTIFIED, asked)).options.memory_bytes >> 30
+        return (
+            BuildInput.FromString(check_and_limit_git_build_request(snapshot, CERTIFIED, asked)).options.memory_bytes
+            >> 30
+        )
 
     assert limit(state(building())) == limit(state(building("t"), team())) == 4
     assert limit(state(building("t"), team(memory=8 << 30))) == 8
@@ -104,7 +107,9 @@ def test_each_build_has_a_memory_limit_unless_an_administrator_removed_it() -> N
 
 def test_the_builder_learns_whether_somebody_chose_the_memory_limit() -> None:
     def is_default(*objects: object) -> bool:
-        return BuildInput.FromString(limit_build_request(state(*objects), CERTIFIED, b"")).options.memory_by_default
+        return BuildInput.FromString(
+            check_and_limit_git_build_request(state(*objects), CERTIFIED, b"")
+        ).options.memory_by_default
 
     chosen = building()
     chosen.spec.build_memory_bytes = 4 << 30
@@ -116,13 +121,13 @@ def test_a_stack_of_no_team_needs_an_allowance_to_reach_the_hosts() -> None:
     source, request = building(), DeployStackRequest(name="shop")
     request.contents.services.add().task.container.privileged = True
     with pytest.raises(PermissionDenied, match="--allow privileged"):
-        admit_release(state(source), CERTIFIED, request)
+        check_and_fill_git_deploy_request(state(source), CERTIFIED, request)
     with pytest.raises(PermissionDenied, match="--allow host-network"):
-        limit_build_request(
+        check_and_limit_git_build_request(
             state(source), CERTIFIED, BuildInput(options=BuildOptions(network="host")).SerializeToString()
         )
     source.spec.allowed.append("privileged")
-    admit_release(state(source), CERTIFIED, request)
+    check_and_fill_git_deploy_request(state(source), CERTIFIED, request)
 
 
 @pytest.mark.parametrize(
@@ -139,7 +144,7 @@ def test_no_allowance_opens_a_setting_of_administrators_or_an_unknown_one(
     with pytest.raises(
         PermissionDenied, match=f"^the stack's files have a setting that a Git push may not deploy: {sentence}$"
     ):
-        admit_release(state(building()), CERTIFIED, request)
+        check_and_fill_git_deploy_request(state(building()), CERTIFIED, request)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from swarm.basics.clock import timestamp
 from swarm.basics.names import ADDRESS_LOST, AGENT_PORT
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.dispatcher.leader.nodes import PendingNodeChanges, Ready
+from orchestrator.core.dispatcher.leader.nodes import NodeReady, PendingNodeChanges
 from orchestrator.features.findings import all_findings
 from tests.support.snapshots.findings import DAY, NOW, managers, node, swarm, three
 
@@ -56,7 +56,7 @@ def test_a_node_that_was_not_heard_since_all_managers_moved_needs_their_addresse
 ) -> None:
     cluster, m1, intents = types.Cluster(id="c"), node("m1", manager=True), PendingNodeChanges()
     m1.description.address, m1.manager.address = "192.168.1.1", "192.168.1.9:2378"
-    intents.put("m1", Ready("boot", types.NodeDescription(address="192.168.1.9")))
+    intents.put("m1", NodeReady("boot", types.NodeDescription(address="192.168.1.9")))
     before = swarm(cluster, m1)
     m1 = before.with_changes(intents.changes(before, moved_at)).nodes["m1"]
     lost = silent()

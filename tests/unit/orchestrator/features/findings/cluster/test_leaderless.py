@@ -68,7 +68,7 @@ def test_a_leader_also_names_the_service_if_no_proxy_runs() -> None:
 async def test_a_manager_is_lost_since_this_one_last_reached_it() -> None:
     clock, consensus = ManualClock(NOW), SimpleNamespace(status=lambda: managers(*NAMES, lost=["m3"]).consensus)
     observer = Observer(Store(), consensus, clock)
-    watching = asyncio.create_task(observer.watch_managers())
+    watching = asyncio.create_task(observer.watch_manager_reachability())
     await asyncio.sleep(1)
     consensus.status = lambda: ALONE
     clock.advance(30)

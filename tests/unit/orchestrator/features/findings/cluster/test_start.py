@@ -21,7 +21,7 @@ async def test_status_does_not_know_until_each_node_has_reported_or_is_down() ->
     observer = Observer(Mock(snapshot=lambda: snapshot, history=EventHistory()), consensus, ManualClock(NOW))
     liveness = HeartbeatDeadlines(1.0, 0.0)
     liveness.set_first_deadlines(["m1", "m2"])
-    watching = asyncio.create_task(observer.watch_start(liveness.has_heard_from_all_nodes))
+    watching = asyncio.create_task(observer.watch_for_first_node_reports(liveness.has_heard_from_all_nodes))
     liveness.record_heartbeat("m1", 60.0)
     await asyncio.sleep(60)
     found = await observer.findings()

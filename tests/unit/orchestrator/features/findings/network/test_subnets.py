@@ -4,7 +4,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.features.findings.network.subnets import subnet_findings
+from orchestrator.features.findings.network.subnets import overlapping_subnet_findings
 from tests.support.managers.dispatcher_worlds import node, task
 
 
@@ -27,6 +27,6 @@ def test_an_overlap_names_both_subnets_and_the_node(
     host = node(1)
     host.description.host_networks.append(route)
     objects = [host, types.Network(id="net", spec=spec, subnet="10.0.0.0/20"), *[task("t1", "n1", "net")] * is_used]
-    found = list(subnet_findings(Snapshot().with_changes(list(map(Create, objects)))))
+    found = list(overlapping_subnet_findings(Snapshot().with_changes(list(map(Create, objects)))))
     assert [one.severity for one in found] == severities
     assert all(f"10.0.0.0/20, which overlaps the host network {route} on host1" in one.problem for one in found)

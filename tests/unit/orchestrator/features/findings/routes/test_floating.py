@@ -9,7 +9,7 @@ from swarm.specs.https.proxies import check_proxy_spec, parse_floating_address
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
-from orchestrator.core.queries.floating import floating_address_election
+from orchestrator.core.queries.floating import floating_address_election_settings
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.features.findings.routes.floating import floating_address_findings
 
@@ -54,12 +54,12 @@ def test_an_address_without_a_route_is_no_problem_before_the_first_service() -> 
 
 
 def test_a_node_that_is_down_stays_a_candidate() -> None:
-    assert floating_address_election(swarm_of("", "down", "nat")).candidates == ["192.0.2.1", "192.0.2.2"]
+    assert floating_address_election_settings(swarm_of("", "down", "nat")).candidates == ["192.0.2.1", "192.0.2.2"]
 
 
 def test_a_swarm_on_standby_leaves_the_addresses_to_the_original() -> None:
     snapshot = swarm_of("", labels={RESTORED_LABEL: ""})
-    assert floating_address_election(snapshot) is None
+    assert floating_address_election_settings(snapshot) is None
     assert not list(floating_address_findings(snapshot))
 
 
