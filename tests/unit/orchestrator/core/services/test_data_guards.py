@@ -86,7 +86,7 @@ def test_an_application_leaves_data_if_no_service_mounts_its_volume_any_more(opt
 
 def test_a_job_that_uses_the_volume_prevents_no_rollback() -> None:
     db, other = service(volume=""), service("export")
-    with pytest.raises(FailedPrecondition, match="handed the volume"):
+    with pytest.raises(FailedPrecondition, match="would write to the volume"):
         check_volumes_not_taken_over(world(db, copy_of(other)), db, service().spec)
     other.spec.mode.replicated_job.SetInParent()
     check_volumes_not_taken_over(world(db, other), db, service().spec)
