@@ -56,8 +56,13 @@ def find_crash_loop(service: types.Service, tasks: Sequence[types.Task], now: fl
 
 def crash_loop_began_at(service: types.Service, tasks: Sequence[types.Task], now: float) -> float:
     """The wall-clock time of the earliest crash of any crash loop that the task history still has. 0 without a loop."""
+    return min((_exited_at(crashes[0]) for crashes in crashes_of_each_loop(service, tasks, now)), default=0.0)
+
+
+def crashes_of_each_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> list[Slot]:
+    """For each slot in a crash loop, the tasks that have exited since it last recovered, the oldest first."""
     looping = (slot for slot in _slots_with_exits(tasks) if find_crash_loop(service, slot, now))
-    return min(filter(None, map(_last_crash_series_began_at, looping)), default=0.0)
+    return list(filter(None, map(_last_series_of_crashes, looping)))
 
 
 def last_task_of_crash_loop(snapshot: Snapshot, service: types.Service, now: float) -> types.Task | None:
@@ -115,16 +120,21 @@ def _slots_with_exits(tasks: Sequence[types.Task]) -> list[Slot]:
     return list(slots.values())
 
 
-def _last_crash_series_began_at(slot: Slot) -> float:
-    """When the last series of crashes began. A long run, another revision or a planned stop separates two series."""
-    began = 0.0
+def _last_series_of_crashes(slot: Slot) -> Slot:
+    """The tasks of the slot's last series of crashes. A recovery, another revision or a planned stop separates two series."""
+    series: list[types.Task] = []
     for task in filter(is_ended, reversed(slot)):
         if task.revision_id != slot[-1].revision_id or not exited_by_itself(task):
             break
-        began = _exited_at(task)
-        if running_seconds(task) >= SHORT_RUN:
+        if series and running_seconds(series[0]) >= min(SHORT_RUN, _seconds_to_recover(running_seconds(task))):
             break
-    return began
+        series.insert(0, task)
+    return series
+
+
+def _seconds_to_recover(usual_run: float) -> float:
+    """How long a task must run to end a loop whose tasks crash after `usual_run` seconds."""
+    return max(STABLE_AFTER, RECOVERY_FACTOR * usual_run)
 
 
 def _has_loop_by_failure_count(service: types.Service, task: types.Task, slot: Slot, now: float) -> bool:
@@ -160,7 +170,7 @@ def _has_loop_by_history(task: types.Task, slot: Slot, now: float) -> bool:
     # The first crash of a loop may have ended a run of months.
     usual = min(SHORT_RUN, max(map(running_seconds, crashed[1:][1 - CRASHES :])))
     later = history[history.index(crashed[-1]) + 1 :]
-    return all(_seconds_running(each, now) < max(STABLE_AFTER, RECOVERY_FACTOR * usual) for each in later)
+    return all(_seconds_running(each, now) < _seconds_to_recover(usual) for each in later)
 
 
 def _are_crashes_a_loop(crashed: Slot) -> bool:

@@ -2,6 +2,7 @@
 recover.
 
 These crashes cause no rollback: the deployment has ended, and the cause may lie outside of the release.
+A release is not blamed for crashes that an outage of a dependency explains.
 """
 
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.services.crashes import last_task_of_crash_loop
+from orchestrator.core.services.dependency_outages import DETECTION_TIME, outage_behind_crash_loop
 from orchestrator.core.services.verdicts import has_crashed
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
@@ -32,13 +34,18 @@ def update_state_from_crashes(history: ReleaseHistory, release: stacks.Release, 
     snapshot = history.snapshot
     for entry, service in _services_still_on_release(snapshot, release):
         crash = last_task_of_crash_loop(snapshot, service, now)
+        outage = outage_behind_crash_loop(snapshot, service, now) if crash else None
         if release.is_crashing:
             serves = any(map(is_serving, snapshot.tasks_except_on_silent_nodes(service.id)))
-            if entry.name == release.failed_service and crash is None and serves:
+            # The first crashes can come before the managers notice the outage.
+            is_excused = outage and seconds_of(release.meta.updated_at) >= outage.noticed_at - DETECTION_TIME
+            if entry.name == release.failed_service and (is_excused or (crash is None and serves)):
                 changed = history.edit(release)
                 changed.state, changed.is_crashing = stacks.RELEASE_STATE_SERVED, False
                 changed.error = changed.error_kind = changed.failed_service = ""
-        elif crash is not None and (at := seconds_of(crash.status.recorded_at)) > seconds_of(release.meta.updated_at):
+        elif (
+            crash and not outage and (at := seconds_of(crash.status.recorded_at)) > seconds_of(release.meta.updated_at)
+        ):
             # A quick next release may contain the same new revision without changing it.
             is_new = at < seconds_of(snapshot.revisions[service.revision_id].meta.created_at) + FIRST_MINUTES
             if (entry.decides or is_new) and not _has_later_release_before_crash(history, release, service):

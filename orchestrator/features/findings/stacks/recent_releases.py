@@ -50,6 +50,8 @@ def add_release_advice(snapshot: Snapshot, findings: Iterable[Finding], observed
         service = snapshot.services.by_name(found.name) if found.type == "service" else None
         if service is None or found.note or found.kind == "rolled-back":
             continue
+        if found.kind == "crashing" and found.causes:  # an outage of a dependency explains it
+            continue
         began = min(observed.dates.get(key_of(found), now), seconds_of(found.since) or now)
         release = release_marked_as_crashing(snapshot, service) if found.kind == "crashing" else None
         release = release or _recent_release_before(snapshot, service.spec.labels.get(STACK_LABEL, ""), began)

@@ -2,8 +2,8 @@
 
 A *slot* is one replica of a service, such as `web.1`.
 
-A task that has failed is given no outside cause, because only its log could say why it failed.
-So a crash loop is always a problem of its own.
+Only its log could say why a task has failed. So a crash loop is a problem of its own, unless it coincides with an outage of
+a service in its `depends_on`.
 """
 
 from collections import defaultdict
@@ -45,12 +45,17 @@ _OUTAGES: Sequence[Kind] = (
 _SYMPTOMS: Sequence[Kind] = ("server-errors", "not-ready")
 
 
+def causes_for_outage_of(service_name: str) -> Causes:
+    """References to each finding that could report an outage of this service."""
+    return [cause("service", service_name, kind) for kind in _OUTAGES]
+
+
 def causes_of_missing_tasks(snapshot: Snapshot, service: types.Service, now: float) -> Causes:
     """The findings that explain why slots of the service have no healthy task. Empty unless they explain all these slots.
 
     `now` is the wall-clock time."""
     if (awaited := awaited_dependency(snapshot, service, now)) is not None:
-        return [cause("service", awaited.spec.name, kind) for kind in _OUTAGES]
+        return causes_for_outage_of(awaited.spec.name)
     slots = (tasks for _, tasks in snapshot.tasks.slots(service.id) if _lacks_healthy_task(snapshot, tasks))
     return causes_if_all_parts_explained(
         _causes_in_slot(snapshot, service, tasks, now) for tasks in islice(slots, MAX_EXAMINED)

@@ -34,6 +34,7 @@ from orchestrator.core.services.crashes import (
     has_task_without_recent_exits,
     newest_failed_task,
 )
+from orchestrator.core.services.dependency_outages import Outage, outage_behind_crash_loop
 from orchestrator.core.services.verdicts import release_marked_as_crashing
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
@@ -52,7 +53,7 @@ from orchestrator.features.findings.storage.volumes import (
     has_conflict,
 )
 from orchestrator.features.findings.storage.waits import advice_for_waiting_task
-from orchestrator.features.findings.workloads.causes import causes_of_missing_tasks
+from orchestrator.features.findings.workloads.causes import causes_for_outage_of, causes_of_missing_tasks
 from orchestrator.features.findings.workloads.outages import (
     never_restarted_task_findings,
     start_timeout,
@@ -94,7 +95,7 @@ def _task_findings(snapshot: Snapshot, counts: TaskCounter, service: types.Servi
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
     tasks = [task for task in tasks if task.slot not in held or not is_ended(task)]
     crashing = _crashing_finding(snapshot, service, tasks, found, now)
-    severity = crashing.severity if crashing else _severity_of_missing_tasks(service, found)
+    severity = crashing.severity if crashing and not crashing.note else _severity_of_missing_tasks(service, found)
     if is_paused(service):
         yield _paused_update_finding(snapshot, service, severity, now)
     elif waiting := next((task for task in tasks if is_live(task) and remedy_of(task)), None):
@@ -157,20 +158,30 @@ def _crashing_finding(
 ) -> Finding | None:
     """The finding for a service whose tasks keep failing. None for other services."""
     current, running = [task for task in tasks if not is_of_earlier_run(service, task)], _describe_running_count(found)
+    if 0 < found.desired <= found.healthy:
+        running += " after a restart"
     if release := release_marked_as_crashing(snapshot, service):
         severity = _severity_of_crashes(service, tasks, found, now)
         return crashing_release_finding(snapshot, service, release, now, running=running, severity=severity)
     if is_last_run_skipped(snapshot, service) or not (loop := find_crash_loop(service, current, now)):
         return None
-    return finding(
-        "service",
-        service.spec.name,
-        "crashing",
-        f"keeps failing ({running}): {loop.reason}",
-        _advice_for_failed_task(snapshot, service, loop.task),
-        severity=_severity_of_crashes(service, tasks, found, now),
-        since=crash_loop_began_at(service, current, now),
-    )
+    name, advice = service.spec.name, _advice_for_failed_task(snapshot, service, loop.task)
+    severity, since = _severity_of_crashes(service, tasks, found, now), crash_loop_began_at(service, current, now)
+    if (outage := outage_behind_crash_loop(snapshot, service, now)) is None:
+        problem = f"keeps failing ({running}): {loop.reason}"
+        return finding("service", name, "crashing", problem, advice, severity=severity, since=since)
+    problem = f"{_describe_crashes_in_outage(outage, found)}: {loop.reason}"
+    if outage.is_over and not _lacks_tasks(found):
+        severity = NOTE
+    effect = finding("service", name, "crashing", problem, advice, severity=severity, since=since)
+    return caused_by(causes_for_outage_of(outage.service), effect, needs_advice=False)
+
+
+def _describe_crashes_in_outage(outage: Outage, found: ServiceTaskCounts) -> str:
+    if not outage.is_over:
+        return f"keeps failing while service {outage.service} is down"
+    state = f"has not restarted yet ({_describe_running_count(found)})" if _lacks_tasks(found) else "runs again"
+    return f"failed while service {outage.service} was down, and {state}"
 
 
 def _severity_of_crashes(

@@ -83,7 +83,7 @@ async def test_services_say_why_tasks_are_missing(api: Api) -> None:
     await api.transactions.commit([Create(each) for each in (*tasks, failed)])
     await api.transactions.commit([Create(again)])
     assert await reported(api) == [
-        "! service c keeps failing (1 of 1 running): exit code 3: no such table",
+        "! service c keeps failing (1 of 1 running after a restart): exit code 3: no such table",
         "! service b lacks tasks (1 of 2 running): no suitable node: 1 node is drained",
         "! service d has stopped changing: update paused: 1 failed",
         "- service a is starting (0 of 2 running)",
