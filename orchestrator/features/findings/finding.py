@@ -87,6 +87,7 @@ class FailingService(NamedTuple):
     requests: RequestCounts
     is_mostly: bool = False
     is_lasting: bool = False
+    is_idle: bool = False  # it has had no request since `seen_at`
 
 
 class FailedScrape(NamedTuple):

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.basics.clock import seconds_of
 from swarm.rules.traffic import MIN_REQUESTS, WINDOW, count, errors, total
+from swarm.specs.scheduling.schedules import show_time
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
@@ -85,7 +86,7 @@ def _updated_failure_record(
 ) -> FailingService | None:
     """Combines a service's previous record with its latest request counts. None if the service does not fail many requests."""
     if not seen.total:
-        return known if known and now - known.seen_at < HELD_FOR else None
+        return known._replace(is_idle=True) if known and now - known.seen_at < HELD_FOR else None
     known = known or FailingService(now, now, seen)
     needed = MIN_UNANSWERED if seen.is_silent else MIN_REQUESTS
     if known.is_mostly:
@@ -110,11 +111,15 @@ def traffic_findings(snapshot: Snapshot, failing: Mapping[str, FailingService]) 
             text for number, text in ((seen.errors, "a server error (5xx)"), (seen.closed, "no response")) if number
         ]
         problem = f"runs, but {seen.failed} of its last {seen.total} requests got {' or '.join(outcomes)}"
+        if found.is_idle:
+            problem += f" in the minute before {show_time(found.seen_at, '', seconds=True)}, and none has come since"
+        else:
+            problem += " within the last minute"
         advice = swarmctl("service logs {}", name)
         if seen.closed:
             problem += ". Its tasks close connections without responding"
         elif seen.is_silent:
-            problem += ", because its tasks do not respond"
+            problem += ". Its tasks do not respond"
             advice = f"check that they listen on the route's port, on all addresses; {advice}"
         severity = CRITICAL if found.is_mostly or 2 * seen.failed > seen.total else WARNING
         yield finding("service", name, "server-errors", problem, advice, severity=severity, since=found.since)

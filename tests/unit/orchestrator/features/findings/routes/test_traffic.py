@@ -129,11 +129,19 @@ def test_it_clears_some_minutes_after_the_last_request() -> None:
     assert history(answered(0, 20), Traffic(), Traffic(), Traffic()) == [True, True, True, False]
 
 
+def test_it_says_how_old_the_requests_of_a_quiet_site_are() -> None:
+    failing = judged(running(), Traffic(), judged(running(), answered(0, 20), {}, NOW), NOW + 100)
+    (found,) = traffic_findings(running(), failing)
+    assert found.problem.endswith("(5xx) in the minute before 2027-01-15 08:00:00 UTC, and none has come since")
+    (found,) = traffic_findings(running(), judged(running(), answered(0, 1), failing, NOW + 105))
+    assert found.problem.endswith("(5xx) within the last minute")
+
+
 def test_it_clears_when_an_update_has_replaced_the_tasks() -> None:
     failing = judged(running(), answered(1, 29), {}, NOW)
     (found,) = traffic_findings(running(), judged(running(), answered(2, 38), failing, NOW + 5))
     assert (found.kind, found.since.seconds) == ("server-errors", NOW)
-    assert found.problem == "runs, but 38 of its last 40 requests got a server error (5xx)"
+    assert found.problem == "runs, but 38 of its last 40 requests got a server error (5xx) within the last minute"
     assert not judged(running("r2"), answered(1, 29), failing, NOW)
 
 
