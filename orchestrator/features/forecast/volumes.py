@@ -11,7 +11,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import some_of
 from swarm.rules.copy_comparisons import is_overdue, last_compared
-from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, UNKNOWN
+from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, UNAFFECTED, UNKNOWN
 from swarm.specs.storage.backups import left_behind
 from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL, REPORT_INTERVAL
 from swarm.text.advice import swarmctl
@@ -48,18 +48,26 @@ def data_on_lost_nodes(simulation: Simulation) -> list[NodeData]:
 
 
 def data_effects(simulation: Simulation, found: Sequence[NodeData]) -> list[Effect]:
-    """Returns one effect for each volume or directory name, even if several lost nodes have that name."""
-    return [_data_effect(simulation, each) for _, each in sorted({each.name: each for each in found}.items())]
+    """Returns one effect for each volume or directory name, even if several lost nodes have that name.
+
+    The files in use then decide, and not the superseded ones."""
+    by_name = {each.name: each for each in sorted(found, key=lambda each: not each.is_superseded)}
+    return [_data_effect(simulation, by_name[name]) for name in sorted(by_name)]
 
 
 def _data_effect(simulation: Simulation, data: NodeData) -> Effect:
     effect = Effect(type=data.type, name=data.name, outcome=NEEDS_PERSON)
+    volume = stored_volume_or_placeholder(simulation.after, data.name)
     if data.is_directory:
         effect.reason, effect.advice = "only its host has these files", "keep the files in a volume with copies"
     elif data.is_remnant:
         effect.reason = "only this node still has files of this volume"
+    elif data.is_superseded and volume.home.node_id and is_primary_lost(simulation.after, volume):
+        effect.reason = "the files in use are lost already, and no other node has its earlier files"
     elif data.is_superseded:
-        effect.reason = "it keeps a volume's earlier files, which no other node has and a drain does not move"
+        node = simulation.before.nodes.name_of(data.node_id)
+        effect.outcome = UNAFFECTED
+        effect.reason = f"only its earlier files on {node} would be lost, which are no longer in use"
     elif not data.must_leave and not data.services:
         effect.reason = "no other node has it, and a drain does not move it"
     elif data.is_anonymous and not data.services:

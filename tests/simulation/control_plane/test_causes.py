@@ -93,6 +93,7 @@ def test_a_dead_host_is_one_problem_and_its_failover_says_when() -> None:
     assert problems(status) == {f"{shop.primary} down": ["data home-lost", "db waits-for-data", "web server-errors"]}
     heading, _, node, advice, volume, db, *_ = text_of(status).splitlines()
     assert heading.startswith("1 problem in the swarm") and node.startswith(f"! node {shop.primary} is down")
+    assert advice.startswith("  → wait: the failover of data needs no action. To bring the node back: start swarmd")
     assert "first wait for the failover of data" in advice
     assert volume.startswith(f"  ↳ volume data fails over to {shop.holder} in 1")
     assert db == "  ↳ service db waits for its data (0 of 1 running)"
@@ -107,6 +108,7 @@ def test_a_dead_host_is_one_problem_and_its_failover_says_when() -> None:
 def test_without_a_quick_failover_the_way_to_continue_is_shown_once(failover: float | None) -> None:
     status = Shop(failover).lose_primary().status()
     assert len(problems(status)) == 1 and text_of(status).count("swarmctl volume promote") == 1
+    assert "→ start swarmd there" in text_of(status)
 
 
 def test_problems_that_the_dead_host_does_not_explain_stay_apart() -> None:

@@ -109,6 +109,34 @@ def test_a_volume_that_continues_from_its_copy_is_not_said_to_be_lost_with_its_f
     assert not refusal(world)
 
 
+def test_the_files_from_before_a_promotion_are_a_note_with_the_way_to_remove_them() -> None:
+    world = VolumeWorld(1, {"data": {"copies"}}, first="n3")
+    world.run(130)
+    world.crash("n3")
+    world.run(30)
+    world.commit(
+        "operator", promote(world.snapshot, PromoteVolumeRequest(reference="data"), world.now, ids=world.new_id)
+    )
+    world.run(30)
+    (note,) = (each for each in findings_of(world) if each.kind == "other-contents")
+    assert "volume rm" not in note.advice
+    world.heal("n3")
+    world.run(130)
+    (note,) = (each for each in findings_of(world) if each.kind == "other-contents")
+    assert note.advice.endswith("> FILE; then, if you no longer need them: swarmctl volume rm --node n3 data")
+    (forecast,) = ask(world, without=["n3"]).forecasts
+    assert next(forecast_lines(forecast, 200)) == (
+        "- volume data would keep serving: only its earlier files on n3 would be lost, which are no longer in use"
+    )
+    assert {each.outcome for each in forecast.effects} == {"unaffected"}
+    assert "n3" not in ask(world, brief=True).summary
+    assert only_here(world.snapshot, world.snapshot.nodes["n3"]) == "the volume data"
+    world.remove_service(world.db.id)
+    world.run(130)
+    both = ["n3", stored_volume_or_placeholder(world.snapshot, "data").home.node_id]
+    assert predicted(world, without=both)["data"].outcome == "needs-person"
+
+
 def test_an_idle_volume_with_a_copy_is_in_the_forecast_and_its_last_copy_keeps_its_node() -> None:
     world = idle("copies")
     assert not refusal(world) and predicted(world, without=["n3"])["data"].HasField("data_since")

@@ -25,7 +25,7 @@ from orchestrator.features.findings.cluster.addresses import (
 )
 from orchestrator.features.findings.cluster.silence import advice_from_probe_result
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
-from orchestrator.features.findings.storage.volumes import copy_that_takes_over
+from orchestrator.features.findings.storage.volumes import advice_while_volumes_fail_over, copy_that_takes_over
 
 JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the others and become a voter
 _CUT_OFF_WARNING = "this manager may be the one that is cut off, so first look at the status on another manager"
@@ -137,6 +137,8 @@ def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: f
                 advice = f"{advice_for_moved_manager(snapshot, consensus.moved_to)}. Otherwise {advice}"
             if left < needed:
                 advice = f"{_CUT_OFF_WARNING}. If that has no leader either, {advice}"
+            else:
+                advice = advice_while_volumes_fail_over(snapshot, node_id, now, advice)
             if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
                 since = seconds_of(node.status.since)
         found = finding(

@@ -28,6 +28,7 @@ from orchestrator.features.findings.cluster.managers import (
 )
 from orchestrator.features.findings.cluster.old_nodes import is_refused_as_too_old
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, Observed, OpenKind, finding
+from orchestrator.features.findings.storage.volumes import advice_while_volumes_fail_over
 
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
 
@@ -131,6 +132,7 @@ def node_state_finding(
             kind, problem = "down", f"is down: {message}" if message else "is down"
             advice = advice_for_unreachable_node(node, now, silence) + advice_for_changed_address(snapshot, node)
             advice += f". If the host is lost: {advice_for_lost_host(snapshot, node.id)}"
+            advice = advice_while_volumes_fail_over(snapshot, node.id, now, advice)
         case _:
             since = seconds_of(node.meta.created_at)
             kind, problem, advice = "unconnected", "has not connected yet", "check that swarmd runs there"

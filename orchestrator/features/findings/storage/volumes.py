@@ -34,8 +34,10 @@ from orchestrator.core.volumes.contents import (
 )
 from orchestrator.core.volumes.copies import can_receive_volume, copy_node_awaited_until
 from orchestrator.core.volumes.failover import copy_for_failover
+from orchestrator.core.volumes.groups import is_superseded_on_node
 from orchestrator.core.volumes.leftovers import leftovers_of
 from orchestrator.core.volumes.members import quorum_writing_to
+from orchestrator.core.volumes.node_data import data_of_node
 from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
     best_reachable_copy,
@@ -172,6 +174,19 @@ def advice_to_wait_for_failover(snapshot: Snapshot, volumes: Sequence[types.Volu
     at = max(_expected_failover_time(snapshot, volume) for volume in volumes)
     when = f"at {show_time(at, '', seconds=True)}" if at else "in a moment"
     return f"wait: the copy on {node_name(copies[0].node)} takes over by itself {when}"
+
+
+def advice_while_volumes_fail_over(snapshot: Snapshot, node_id: str, now: float, advice: str) -> str:
+    """Puts "wait" before the advice for a node that is down, if all data that services need there fails over soon."""
+    node = snapshot.nodes.get(node_id)
+    names = [each.name for each in data_of_node(snapshot, node) if each.must_leave and each.services] if node else []
+    for volume in (stored_volume_or_placeholder(snapshot, name) for name in names):
+        copy = copy_that_takes_over(snapshot, volume)
+        if copy is None or not _describe_imminent_failover(copy, _expected_failover_time(snapshot, volume) - now):
+            return advice
+    return (
+        f"wait: the failover of {some_of(names)} needs no action. To bring the node back: {advice}" if names else advice
+    )
 
 
 def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding:
@@ -315,14 +330,14 @@ def _lost_writes_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
     Another note says which node still has these writes."""
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
     contents = f"with its contents of {show_time(at, '', seconds=True)}" if at else "with an empty or restored volume"
-    comparison = volume.home.comparison
+    comparison, switched = volume.home.comparison, show_time(seconds_of(volume.home.since), "", seconds=True)
     compared = f"; that copy {last_compared(comparison)}" if at and volume.home.HasField("comparison") else ""
     return finding(
         "volume",
         name,
         "copy-in-use",
         f"continued {contents} on {snapshot.nodes.name_of(volume.home.node_id)}"
-        + (", and lacks the writes since then" if at else "")
+        + (f"; the writes from then until {switched} were left behind" if at else "")
         + compared,
         "",
         since=seconds_of(volume.home.since),
@@ -348,10 +363,15 @@ def _out_of_sync_with_stack_findings(snapshot: Snapshot, volume: types.Volume) -
 
 
 def _advice_to_read_files(snapshot: Snapshot, node: types.Node, volume: str) -> str:
-    when = " when it is back" if node.status.state == types.NODE_STATE_DOWN else ""
-    return (
-        f"to read them{when}: {swarmctl('volume backup --node {} {} > FILE', node_reference(snapshot, node), volume)}"
-    )
+    """Says how to save the node's files of the volume, and how to remove them if other files have replaced them."""
+    there = node_reference(snapshot, node)
+    save = swarmctl("volume backup --node {} {} > FILE", there, volume)
+    if node.status.state == types.NODE_STATE_DOWN:
+        return f"to read them when it is back: {save}"
+    if not is_superseded_on_node(snapshot, volume, node):
+        return f"to read them: {save}"
+    remove = swarmctl("volume rm --node {} {}", there, volume)
+    return f"to read them: {save}; then, if you no longer need them: {remove}"
 
 
 def files_on_other_nodes_findings(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:

@@ -66,8 +66,9 @@ def test_it_is_said_for_a_day_that_a_copy_is_in_use() -> None:
     used = volume()
     used.home.contents_at.CopyFrom(timestamp(NOW - 3700))
     (copy,) = found(node("w1"), node("w2", copied=90), used)
-    assert (
-        copy.problem.startswith("continued with its contents of 2023-11-14 21:11:40 UTC on w1, and lacks") and copy.note
+    assert copy.note and copy.problem == (
+        "continued with its contents of 2023-11-14 21:11:40 UTC on w1; "
+        "the writes from then until 2023-11-14 21:13:20 UTC were left behind"
     )
 
 
