@@ -24,7 +24,7 @@ from unittest import mock
 import grpc
 from swarm.basics.errors import ResourceExhausted
 from swarm.basics.ids import id_source
-from swarm.host import restic
+from swarm.host import restic, threads
 from swarm.network.addresses import split_address
 from swarm.rpc import probe, silence
 from swarm.rpc.servers import RpcServer
@@ -240,6 +240,11 @@ def _files(world):
             for source, target in targets.items():
                 shutil.copytree(source, target)
 
+    async def in_own_thread(call, timeout):
+        """A real thread would finish at another virtual time in each run."""
+        return await asyncio.to_thread(call)
+
+    yield threads.in_own_thread, in_own_thread
     yield host_files.check_source, check_source
     yield upgrades.fingerprint, fingerprint
     yield upgrades.fingerprint_and_data_files, fingerprint_and_inventory
