@@ -62,7 +62,7 @@ AT_START, OF_REPLICAS, LASTING = (
 
 @dataclass(frozen=True)
 class TaskFacts:
-    """What the search for a task's written data must know about the task now."""
+    """The current facts about a task that are needed to find and classify the data that it has written."""
 
     task: types.Task
     spec: types.ServiceSpec | None
@@ -94,7 +94,7 @@ class AnonymousVolumeScanner:
         self._scan_requested = asyncio.Event()
 
     def restore_from_status(self, status: types.TaskStatus) -> None:
-        """Restores what an earlier agent process recorded in `status`.
+        """Restores the anonymous volumes and the ready time that an earlier agent process recorded in `status`.
 
         If that process did not record when the task became ready, all writes are treated as made after that time, so that
         they are kept."""
@@ -191,15 +191,15 @@ class AnonymousVolumeScanner:
             self._was_interchangeable = facts.task.is_interchangeable
 
     def _needs_more_scans(self, target: str) -> bool:
-        """Whether another scan of the running task's volume at `target` may find something new."""
+        """Whether another scan of the running task's volume at `target` may rename it or reclassify its writes."""
         known = self._reported[target]
         return not (known.has_image_files or known.is_unused) and self._certain_writes.get(target) != LASTING
 
     async def _find_temporary_volumes(self, task_id: str) -> dict[str, _TemporaryVolume]:
         """The anonymous volumes that would be removed with the task, by mount target.
 
-        The targets come from the volumes' labels, which survive a power cut. Volumes of earlier releases have no
-        labels, so the container's spec and image give their targets."""
+        The targets come from the volumes' labels, which survive a power cut. Volumes that an older version of the
+        agent created have no labels, so the container's spec and image give their targets."""
         store, prefix = self._store, settings.anonymous_volume(task_id, "")
         names = {
             name for name in (*store.used_by(task_id), *store.anonymous_volumes_of(task_id)) if name.startswith(prefix)
@@ -239,8 +239,8 @@ class AnonymousVolumeScanner:
     async def _classify_writes(self, facts: TaskFacts, volume: AnonymousVolume) -> None:
         """Sets `volume.writes`, which says whether the task wrote the data before or after it became ready.
 
-        A task without a check or an expected port may never signal that it is ready. While the node waits for that signal,
-        it provisionally reports the task's writes as made after it was ready."""
+        A task without a check or an expected port may never signal that it is ready. Until such a task does, its writes
+        are provisionally reported as made after it became ready."""
         store, task, name, target, since = self._store, facts.task, volume.name, volume.target, self._ready_time
 
         def has_file(is_wanted: Callable[[FoundFile], bool]) -> bool:

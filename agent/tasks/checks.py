@@ -41,7 +41,7 @@ class CheckedTask(Protocol):
 
 
 class TaskNetwork(Protocol):
-    """Looks up for `TaskChecks` on which ports a task should listen, and the address of a task of its old revision."""
+    """Tells `TaskChecks` the ports on which a task should listen, and the address of a task of the service's old revision."""
 
     def expected_ports_of(self, task: types.Task) -> ExpectedPorts: ...
 

@@ -1,7 +1,7 @@
 """Finds running tasks that do not listen on a port to which an HTTP route or a published port forwards.
 
-The node reports only these tasks, so healthy tasks cost the managers nothing. The managers decide what is a problem: only
-they know that a task of an earlier revision is reached at another port.
+The node reports only these tasks, so healthy tasks cost the managers nothing. The managers decide whether a closed port
+is a problem, because only they know if a task of an earlier revision is reached at another port.
 
 A *listener* is a listening TCP socket. The *mirror* is the node's copy of what the managers have assigned to it.
 """

@@ -1,11 +1,11 @@
-"""Finds out what the new version of a service does to its data.
+"""Finds out whether the new version of a service has changed its data files, and restores them if that is safe.
 
 This applies to databases and to *undeclared* services. An undeclared service has data, but is not known to be either a
 database or an application. A *snapshot* here is a copy of a volume from before the new version started. A *fingerprint* is
 a checksum of the list of a directory's files, which shows whether any has changed.
 
 When a new version exits, its files are *unchanged*, *restored* from the snapshot, or stay *changed*. The node decides this
-before it reports the exit. So the managers only read the result, and a new leader has nothing to continue.
+before it reports the exit. So the managers only read the result, and a change of leader cannot interrupt a restore.
 
 The node restores a snapshot only if the task cannot have confirmed a write to a client. That means that no data left its
 network namespace, no user entered it, and no other container had its volumes. Some of this evidence is only in memory. So
@@ -74,7 +74,7 @@ class DataChangeTracker:
         """Finds out whether an earlier agent process may have started the task.
 
         The `recorded` status alone does not prove that the task never started, because a power cut may have lost a later
-        one. A missing snapshot of a database proves it, because no database starts before all its snapshots are on the disk."""
+        status. If a database also lacks a snapshot, it never started, because it starts only when all are on the disk."""
         templates = () if spec is None else written_volumes(spec)
         names = self._volumes_with_earlier_data(
             in_slot(each, self._task.service_name, self._task.slot) for each in templates
@@ -298,10 +298,10 @@ def has_ended_early(final: types.TaskStatus) -> bool:
 def data_outcome(
     task: types.Task, final: types.TaskStatus, *, may_differ: bool, is_undoable: bool
 ) -> types.DataOutcome.ValueType:
-    """Decides what becomes of the files of a task that has ended early. RESTORED means that the node must restore them.
+    """Decides whether the files of a task that has ended early are UNCHANGED, stay CHANGED, or must be RESTORED.
 
-    `may_differ` is false if the files are known to be as before the start. `is_undoable` says that the snapshots cover
-    all changes, and that no client can have seen them."""
+    `may_differ` is false if the files are known to be as before the start. `is_undoable` says that every changed volume
+    has a snapshot, and that no client can have seen the changes."""
     if not may_differ:
         return types.DATA_OUTCOME_UNCHANGED
     if is_undoable and task.upgrade.restores and final.state != types.TASK_STATE_COMPLETE:
@@ -330,5 +330,5 @@ async def _fingerprints(paths: Iterable[Path], known: Mapping[Path, str]) -> dic
 
 def report_while_checking_files(status: types.TaskStatus) -> Report:
     """The report for a task that has exited, while the node still checks whether the task changed its files."""
-    message = "exited; its node checks whether it has changed its data"
+    message = "exited; its node is checking whether the task changed its data files"
     return Report(status.state, message, health=types.HEALTH_STATE_UNHEALTHY, cause=types.TASK_CAUSE_NOT_READY)

@@ -1,4 +1,4 @@
-"""Puts what the node knows of one task's data into that task's status.
+"""Adds to a task's status where it has written data, its volume snapshots and anonymous volumes, and any data changes.
 
 The facts come from the modules `writes`, `anonymous`, `snapshots` and `data`. This module calls them in the right order,
 before the task starts, while it runs and when it has ended. The worker says when those moments have come, and sends the
@@ -64,7 +64,7 @@ class TaskDataReporter:
 
     @property
     def tracks_data_changes(self) -> bool:
-        """Whether the node must find out what the task's new version does to the service's data."""
+        """Whether the node must find out if the task, which runs a new version, changes the service's data files."""
         return self._upgrade is not None
 
     @property
@@ -73,7 +73,9 @@ class TaskDataReporter:
         return self._writes.last_write
 
     def restore_from_record(self) -> None:
-        """Restores what an earlier agent process recorded about the data. Call this before the worker's first event."""
+        """Restores the writes and anonymous volumes that an earlier agent process recorded, and sets up an upgrade's tracker.
+
+        Call this before the worker's first event."""
         worker = self._worker
         for status in (worker.status, worker.task.status):  # a power cut may have left an older record
             self._writes.restore_from_status(status)
@@ -116,7 +118,7 @@ class TaskDataReporter:
         await self._writes.start_watching(launch)
 
     async def take_snapshots(self, main: TaskLaunch, first: TaskLaunch, wait_for_old_task: WaitForOldTask) -> None:
-        """Takes the snapshots and checksums of the data that the managers ask for, and waits until the old task has stopped.
+        """Takes the volume snapshots and checksums that the managers have requested, and waits until the old task has stopped.
 
         `main` is the task's own container. `first` is the one that runs next: a `pre_start` step, or `main`. Call this when
         `first` has been created. Raises SwarmError."""
@@ -214,9 +216,10 @@ class TaskDataReporter:
     # ----------------------------------------------------------------------------------------------- after its end
 
     async def check_data_at_exit(self, final: types.TaskStatus) -> None:
-        """Looks for the task's writes a last time, and stores in `final.data` what a new version did to the data.
+        """Looks for the task's writes a last time, and renames its written anonymous volumes so that they outlive it.
 
-        Call this before `final` becomes the worker's status."""
+        After an upgrade, it also compares the files with their earlier state, restores the snapshots if that is safe, and
+        stores the outcome in `final.data`. Call this before `final` becomes the worker's status."""
         worker = self._worker
         if self._upgrade is not None:
             if self._upgrade.will_compare_files(final):  # meanwhile it must not outlive its monitor period
@@ -239,7 +242,7 @@ class TaskDataReporter:
             await self._upgrade.compare_and_restore_data(self._worker.status)
 
     async def rename_written_anonymous_volumes(self) -> None:
-        """Keeps the anonymous volumes to which the task has written.
+        """Renames the anonymous volumes to which the task has written, so that they are not removed with it.
 
         Call this before anything removes the volumes of the stopped task. Raises OSError, SwarmError."""
         await self._anonymous.scan(has_stopped=True)

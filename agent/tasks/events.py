@@ -68,7 +68,7 @@ class Unassigned:
 
 @dataclass(frozen=True)
 class PrepareProgress:
-    """The preparation has reached a step, such as "preparing image". `delay` says what delays it, if anything."""
+    """The preparation has reached a step, such as "preparing image". `delay` is the reason for a delay, or empty."""
 
     message: str
     delay: str = ""
@@ -130,7 +130,7 @@ class BecameUnhealthy:
 
 @dataclass(frozen=True)
 class BecameReady:
-    """The task can take requests: it has opened its ports and passed its readiness check, as far as it must."""
+    """The task can take requests: it has opened the required ports, and passed its readiness check if it has one."""
 
     is_checked: bool = False  # it has passed a readiness check
     remark: str = ""  # a problem that does not keep the task from being reported as running

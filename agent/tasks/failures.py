@@ -45,7 +45,10 @@ async def run_job(task_id: str, job: Callable[[], Awaitable[None]], fail: Callab
         log.exception(
             "task %s: an unexpected error occurred while this node managed the task; this may be a bug", task_id
         )
-        sentence = f"the node daemon failed unexpectedly ({type(error).__name__}: {error}); its log says more"
+        sentence = (
+            f"the node daemon failed unexpectedly ({type(error).__name__}: {error}); "
+            "see its log on the task's node (`journalctl -u swarmd`)"
+        )
         fail(disk_error(error, "this node", InternalError(sentence)))
 
 
@@ -66,7 +69,7 @@ def unhealthy_event(error: SwarmError) -> events.Event:
 
 
 def lost_container_event(error: SwarmError) -> events.Event:
-    """The event for a crash of the job that waits for the container's exit, or that stops the container.
+    """The event to post when the worker fails to stop the container, or to wait for its exit.
 
-    The event says that the container has exited. If it still runs, the clean-up kills it."""
+    The event says that the container has exited. If the container still runs, the task's clean-up kills it."""
     return events.Exited(-1, str(error), by_host=True)

@@ -37,7 +37,9 @@ class _File(NamedTuple):
 
 
 def mount_secrets_tmpfs(directory: Path) -> None:
-    """Mounts the tmpfs for secrets and configs at `directory`. It stays until the host restarts. Raises InternalError."""
+    """Mounts the tmpfs for secrets and configs at `directory`, unless it is mounted already. It stays until the host restarts.
+
+    Raises InternalError if the mount fails."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         if not directory.is_mount():
@@ -57,9 +59,11 @@ async def write_secrets_and_configs(
 ) -> None:
     """Writes the container's secrets and configs into `directory`, named 0, 1, 2 … in the order of `files_of`.
 
-    Also stores which values must be hidden in the task's output: those of its secrets, and of the secrets in `masked`.
-    Raises Unavailable if the managers did not send the content, InvalidArgument for a bad placeholder or variable, or
-    ResourceExhausted."""
+    Also stores the environment variables that come from secrets, the command if it is a template, and the values to hide in
+    the task's output: the container's secrets, and the secrets in `masked`.
+
+    Raises Unavailable if the managers did not send the content, InvalidArgument for a bad placeholder, variable or gzip file,
+    and ResourceExhausted if the tmpfs is full."""
     contents, variables, command = await _fetch_contents(container, values, objects)
     files = [_File(reference, content) for (_, reference), content in zip(files_of(container), contents, strict=True)]
     secrets = [_File(used, (await objects.get(types.Secret, used.id, TIMEOUT)).spec.data) for used in masked]
@@ -110,9 +114,14 @@ def _decompress(content: bytes, name: str) -> bytes:
         with gzip.GzipFile(fileobj=io.BytesIO(content)) as file:
             data = file.read(MAX_UNPACKED_BYTES + 1)
     except (OSError, EOFError, zlib.error) as error:
-        raise InvalidArgument(f'"{name}" is not compressed with gzip; leave out gzip=true') from error
+        raise InvalidArgument(
+            f'the secret or config "{name}" is not compressed with gzip, or is damaged; compress it, or leave out gzip=true'
+        ) from error
     if len(data) > MAX_UNPACKED_BYTES:
-        raise InvalidArgument(f'"{name}" unpacks to more than {MAX_UNPACKED_BYTES >> 20} MiB; put it into the image')
+        raise InvalidArgument(
+            f'the secret or config "{name}" unpacks to more than {MAX_UNPACKED_BYTES >> 20} MiB, which is the limit; '
+            "put the file into the image instead"
+        )
     return data
 
 

@@ -24,7 +24,7 @@ type ServiceKey = tuple[str, str]  # a service's name and its stack, which may b
 
 
 class TaskCounters:
-    """Counts what the node's tasks do, for its metrics."""
+    """The node's metrics about its tasks: start durations, image pulls, failed health checks and out-of-memory kills."""
 
     def __init__(self) -> None:
         self.starts = Histogram(_START_SECONDS)  # from assignment to RUNNING
@@ -35,7 +35,7 @@ class TaskCounters:
     def drop_counters_of_absent_services(self, present: Container[ServiceKey]) -> None:
         """Drops the counters of services without a task on this node.
 
-        They would otherwise accumulate, because each release that is tried on a clone creates services with new names."""
+        The counters would otherwise pile up, because each trial release on a copy of a stack uses new service names."""
         for counter in (self.failed_probes, self.oom_kills):
             for service in [each for each in counter if each not in present]:
                 del counter[service]
@@ -65,7 +65,7 @@ class StatusSink(Protocol):
         ...
 
     def forgotten(self, task_id: str) -> None:
-        """Says that the node has removed the task, so that its statuses need not be sent any more."""
+        """Stops sending the task's statuses, because the node has removed the task."""
         ...
 
 
@@ -74,9 +74,13 @@ class TaskLeases(Protocol):
 
     See `agent.volumes.leases`."""
 
-    async def wait_for_task(self, task_id: str) -> None: ...
+    async def wait_for_task(self, task_id: str) -> None:
+        """Waits without a timeout until the task has its lease."""
+        ...
 
-    async def admit_task(self, task_id: str) -> None: ...
+    async def admit_task(self, task_id: str) -> None:
+        """Waits for the task's lease; call this before its container starts. Raises NoLease after a timeout."""
+        ...
 
 
 @dataclass(frozen=True)

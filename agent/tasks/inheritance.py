@@ -1,9 +1,9 @@
 """Decides which volumes of earlier tasks a task mounts in place of new anonymous volumes.
 
-An anonymous volume with data outlives its task under a *lasting name*, which names its service and slot. The managers list
-the volumes that a task *inherits* in `Task.inherited`. After a rollback, that list may include volumes that the slot had
-stopped using, and that lack its lasting names. This module renames those, so that the task mounts them. The module
-`anonymous` watches the volumes afterwards.
+An anonymous volume with data outlives its task under a *lasting name*, which contains its service and slot. The managers list
+the volumes that a task *inherits* in `Task.inherited`. After a rollback, that list may include a volume that the slot had
+stopped using, and that therefore has no lasting name of the slot. This module renames such a volume, so that the task mounts
+it. The module `anonymous` watches the volumes afterwards.
 """
 
 from collections.abc import Iterable, Iterator
@@ -40,7 +40,7 @@ async def reclaim_volumes_after_rollback(
 ) -> None:
     """Renames each inherited volume that lacks a lasting name of the task's slot, so that the task mounts it.
 
-    Only a rollback inherits such volumes. Raises SwarmError."""
+    A task inherits such volumes only in a rollback. Raises SwarmError if a volume is in use or cannot be renamed."""
     inherited = inherited_volumes_by_target(task)
     for volume in anonymous_volumes_that_may_hold_data(task.id, volumes):
         target = normpath(volume.target)
@@ -103,7 +103,7 @@ def inherited_volumes_by_target(task: types.Task) -> dict[str, types.AnonymousVo
 
 
 def inherited_volume_names(task: types.Task, store: VolumeStore) -> list[str]:
-    """The names of the inherited anonymous volumes that exist on this node, without those of the task's sidecars."""
+    """The names of the inherited volumes that exist on this node and have a lasting name of the task's own slot."""
     return [name for name in _inherited_lasting_names_by_target(task).values() if exists(store.path(name))]
 
 
@@ -119,7 +119,7 @@ def anonymous_volumes_that_may_hold_data(
 ) -> Iterator[settings.VolumeMount]:
     """Yields the container's anonymous volumes that may hold data, and so may outlive the task.
 
-    Omits volumes at system paths. Also omits volumes that only `pre_start` steps mount, whose names have no number."""
+    Omits volumes that are not local directories, that are mounted at system paths, or that only `pre_start` steps mount."""
     for volume in volumes:
         mount = types.Mount(type=types.MOUNT_TYPE_VOLUME, target=volume.target, volume=volume.options)
         number = volume.name.rpartition(".")[2]

@@ -126,7 +126,9 @@ class TaskLaunch(Launch):
             yield image
 
     async def namespace(self) -> Path | None:
-        """The task's network namespace: a new one, or for a sidecar that of the container it joins. None for the host's."""
+        """Creates the task's network namespace, and returns its path. Returns None if the task uses the host's network.
+
+        For a sidecar, this pulls the image, waits for the partner, and returns the partner's namespace instead."""
         if settings.uses_host_network(self.spec):
             return None
         if name := partner_of(self.spec):
@@ -225,7 +227,8 @@ class TaskLaunch(Launch):
     async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
         """Creates a volume if it is missing, with the options that the managers store for it.
 
-        If the managers have chosen another copy of the volume, as after a failover, this first switches the volume to it."""
+        If the managers have chosen other contents for the volume, such as this node's replica after a failover, this first puts
+        those contents into the volume's directory."""
         objects, volumes = self._host.objects, self.backends.volumes
         if volume.declared:
             spec = await self._volume_spec_of(volume)
@@ -244,9 +247,9 @@ class TaskLaunch(Launch):
             volumes.swarm.changed()
 
     async def provide_host_path(self, subject: str, path: Path, target: str, *, create: bool = False) -> None:
-        """Prepares a bind mount's source.
+        """Checks that the source of a bind mount exists, or creates it if `create` is set.
 
-        First waits until each host directory with an earlier task's data exists, because its disk may not be mounted yet."""
+        First waits for each host directory in which an earlier task stored data, because its disk may not be mounted yet."""
         for each in self._task.expected_directories:
             expected = Path(expanded(each, self._placeholder_values()))
             while not await host_files.examined(subject, expected.is_dir, self.backends.mount_timeout):

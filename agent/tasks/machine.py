@@ -317,7 +317,10 @@ class TaskMachine:
     # ------------------------------------------------------------------------------------------------------ stopping
 
     def _store_desired_state(self, event: DesiredChanged) -> list[Command]:
-        """Only stores the new desired state. A starting task acts on it after its start; any other is stopping or finished."""
+        """Stores the new desired state, and returns no commands.
+
+        A starting task acts on that state once it has started. In the other phases that use this handler, the task is already
+        stopping or has finished."""
         self.desired = event.desired
         return []
 
@@ -417,7 +420,7 @@ def exit_report(event: Exited) -> Report:
 def _host_restart_report(error: str, exit_code: int | None = None) -> Report:
     """The SHUTDOWN report for a task that stopped with its host.
 
-    The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
+    The task neither failed nor finished. So the managers ignore its restart policy, as they do for a task on a lost node."""
     cause = types.TASK_CAUSE_HOST_RESTARTED
     return Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True, cause=cause)
 

@@ -1,6 +1,7 @@
 """Holds back the start of a one-off task (`swarmctl service run`) until its client has attached.
 
-So the client misses no output. And the command never runs twice, because no client attaches to a task's replacement.
+This ensures that the client misses no output. It also keeps the command from running twice, because no client attaches to a
+task's replacement.
 """
 
 import asyncio
@@ -19,7 +20,9 @@ class AwaitedClient:
         self._attached: asyncio.Event | None = None  # only while a client may attach
 
     async def wait(self) -> None:
-        """Waits until the client has attached. Call it when the container is created. Raises DeadlineExceeded."""
+        """Waits until the client has attached. Call this once the container has been created.
+
+        Raises DeadlineExceeded if no client attaches within ATTACH_TIMEOUT."""
         self._attached = asyncio.Event()
         try:
             await asyncio.wait_for(self._attached.wait(), ATTACH_TIMEOUT)
@@ -35,7 +38,7 @@ class AwaitedClient:
     def attaching(self) -> Iterator[None]:
         """Claims the task for the client that attaches in this block.
 
-        The task starts if the block succeeds. Raises FailedPrecondition."""
+        The task starts if the block succeeds. Raises FailedPrecondition if the task is not waiting for a client."""
         attached, self._attached = self._attached, None
         if attached is None:
             raise FailedPrecondition(

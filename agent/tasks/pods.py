@@ -19,7 +19,7 @@ type TaskWithStatus = tuple[types.Task, types.TaskStatus]  # the status is the a
 
 
 def pod_id(task: types.Task) -> str:
-    """The id of the task's pod, which is that of the first task that the pod had."""
+    """The id of the task's pod. A pod has the id of its first main task, even after that task has been replaced."""
     return task.pod_id or task.id
 
 
@@ -63,7 +63,8 @@ def _task_creation_order(reported: TaskWithStatus) -> int:
 class PodReadiness:
     """Combines a task's readiness with that of its sidecars.
 
-    The task's own readiness events are passed on to `post`, unless `problem` returns why a sidecar is not ready."""
+    `problem` returns why a sidecar is not ready, or "" if all are ready. `post` gets the task's own readiness events, but gets
+    NotReady in place of BecameReady while a sidecar is not ready."""
 
     def __init__(self, problem: Callable[[], str], post: Callable[[events.Event], None]) -> None:
         self.has_begun = False  # the container runs, and has passed its health check
@@ -73,9 +74,10 @@ class PodReadiness:
         self._sidecars_ready = asyncio.Event()
 
     async def wait_for_sidecars(self) -> None:
-        """Waits until all sidecars are ready.
+        """Starts to post the pod's readiness, and waits until all sidecars are ready.
 
-        This wait has no timeout, because each sidecar has its own. A sidecar may be what opens the task's ports."""
+        Call this before waiting for the task's ports, because a sidecar may open them. This wait has no timeout, because each
+        sidecar has its own start timeout."""
         self.has_begun = True
         self.post_if_changed()
         await self._sidecars_ready.wait()

@@ -1,11 +1,11 @@
 """Decides whether a new task listens on the ports that it should. Pure.
 
 The managers say which ports a task must open: those to which its service's HTTP routes forward, or those of the task that it
-replaces. In the second case, a release may change its ports on purpose. So other ports are accepted once they have been open
-for a while. Fewer ports are accepted when the start timeout is over.
+replaces. In the second case, a new version may use different ports on purpose. So the task also passes once it has had at
+least as many ports open for SETTLED_AFTER seconds. When its start timeout is over, one open port is enough.
 
-In a service's first deployment, only the deployment waits for the published ports. The task serves meanwhile, because a
-port may be closed on purpose, and other services may need its other ports.
+When a service is first deployed, its task gets traffic even while a published port is closed, because that port may be closed
+on purpose, and other services may need the open ones. Only the completion of the deployment waits for the published ports.
 """
 
 from collections.abc import Iterable, Sequence
@@ -30,8 +30,8 @@ def open_ports(listeners: Iterable[types.Listener]) -> list[int]:
 def _should_check_ports(task: types.Task, spec: types.ServiceSpec) -> bool:
     """Whether the node should wait for the task to open its ports.
 
-    It does not for a job, for a task without a network or a start timeout, and for one that may serve a port with firewall
-    rules in place of a socket."""
+    False if the task belongs to a job, has no network, has its start timeout turned off, or may serve a port through firewall
+    rules without a listening socket."""
     return not (is_job(spec) or may_serve_ports_without_socket(spec)) and bool(start_timeout(spec) and task.attachments)
 
 
@@ -87,7 +87,8 @@ class AwaitedPorts:
     def find_closed_port(self, listeners: Sequence[types.Listener]) -> ClosedPort | None:
         """The lowest awaited port that is closed. None if all are open.
 
-        Also None if the task has opened the ports of the routes in its own revision, which may be older than the service's."""
+        Also None if all ports in `earlier` are open. The routes used those ports in the task's own version of the service spec,
+        and may have changed since."""
         closed = self._closed_ports(self.ports, listeners)
         if not closed or (self.earlier and not self._closed_ports(self.earlier, listeners)):
             return None

@@ -52,7 +52,8 @@ class StepLaunch(TaskLaunch):
 def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) -> types.ServiceSpec:
     """The service spec with which a `pre_start` step runs. The step gets the same volumes as the main container.
 
-    A named volume gets the same options as there. An anonymous volume is shared if both mount one at the same path."""
+    A named volume gets the options that it has in the main container. The step and the main container share an anonymous
+    volume if both mount one at the same path."""
     made, own = as_service(spec, step), spec.task.container.mounts
     positions = {mount.target: position for position, mount in enumerate(own)}
     declared = {mount.source: mount.declared for mount in own}
@@ -64,7 +65,9 @@ def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) 
 
 
 async def report_prepared_and_wait_for_old_task(post: Callable[[Event], None], may_start: asyncio.Event) -> None:
-    """Reports the task as prepared, so that the managers stop the old task. Then waits until they let this one start."""
+    """Reports the task as prepared, so that the managers stop the old task. Then waits until they let this one start.
+
+    Does nothing if the task may start already."""
     if not may_start.is_set():
         post(PREPARED)
         await may_start.wait()
@@ -83,7 +86,9 @@ class PreStartSteps:
     last_line: Callable[[], Awaitable[str]]
 
     async def run(self, steps: list[StepLaunch], main: TaskLaunch, may_start: asyncio.Event) -> None:
-        """Pulls all images while the task's predecessor still runs, and then runs the steps. Raises SwarmError."""
+        """Pulls all images while the old task still runs, waits until this task may start, and then runs the steps.
+
+        Raises StepFailed if a step fails, and another SwarmError if a step could not begin, such as after a failed pull."""
         await self.container.reset()
         for launch in (*steps, main):
             async with launch.hold_image():

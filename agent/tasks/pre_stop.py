@@ -58,7 +58,7 @@ async def drain_connections(
     """Waits until no connection to the task is in use, at most for the grace period.
 
     If the wait is long, `show` is called with a remark for the task's status, and with "" at the end. The wait ends at once
-    if `may_drop` returns True."""
+    if `may_drop` returns True, or if the managers have taken the node out of service."""
     clock = host.backends.clock
     began, is_shown = clock.monotonic(), False
     for wait in DRAIN_POLLS.delays(rng):
@@ -68,7 +68,7 @@ async def drain_connections(
         if waited >= grace_period or host.is_unfit():  # its connections would never finish, and a successor may wait
             break
         if waited >= LONG_DRAIN and not is_shown:
-            await show(f"its stop signal waits up to {grace_period:g} s for connections in use")
+            await show(f"waiting up to {grace_period:g} s for active connections to finish before it stops")
             is_shown = True
         await host.backends.sleep(min(wait, grace_period - waited))
     if is_shown:

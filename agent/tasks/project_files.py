@@ -1,7 +1,8 @@
 """Finds data that a task writes to a path at which its Compose file mounts the project directory, as in `.:/code`.
 
-The swarm omits these mounts, so the data goes to the task's root filesystem. The next task lacks it, and `swarmctl status`
-reports that. The search reads the upper directory of the container's overlayfs, which has only what the task has changed.
+The swarm omits these mounts, so the data goes to the task's root filesystem and is lost when the task is replaced.
+`swarmctl status` warns of that. The search reads the upper directory of the container's overlayfs, which holds only the files
+that the task has changed.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ MAX_EXAMINED = 10_000  # files in each scan
 async def watch_written_project_files(
     container: Container, backends: Backends, paths: Callable[[], Iterable[str]]
 ) -> AsyncIterator[list[str]]:
-    """Scans the container's `paths` repeatedly. Each scan yields one written file for each path that has any."""
+    """Scans the container's `paths` repeatedly. Each scan yields a list with one data file per path that the task wrote to."""
     while True:
         with suppress(OSError, SwarmError):  # this must not fail the task
             rootfs, since = await backends.images.mount(container.id), container.view.created_at.seconds
@@ -54,9 +55,10 @@ def find_written_file(rootfs: Path, path: str, since: float) -> str:
 
 
 def _data_files(top: int, path: Path) -> Iterator[tuple[Path, os.stat_result]]:
-    """Yields the files that may hold data below the directory with the descriptor `top`, which is `path` in the container.
+    """Walks the directory tree below `path`, and yields the container path and the `stat` of each file that may hold data.
 
-    No symbolic link is followed, because the container can change links meanwhile."""
+    `top` is an open descriptor of that directory. No symbolic link is followed, because the container can change links
+    meanwhile."""
     for relative, below, names, directory in os.fwalk(dir_fd=top):
         below[:] = sorted(name for name in below if holds_data(image_volume(_decode_path(path / relative / name))))
         for name in sorted(names):

@@ -3,10 +3,11 @@
 This begins when the container runs and is healthy. A task that is not ready within its start timeout fails only if it *has
 a deadline*. The managers give it one in an update. Any other task keeps running.
 
-A database is not stopped either, unless the user has set its timeout, because it may be converting or recovering its files.
-It may take any time to open a port. If it listens and is still not ready, it reports an error, which fails its update.
+A database may be converting or recovering its files. So unless the user has set its start timeout, it may take any time to
+open a port, and is never stopped for being late. If it listens but does not become ready in time, its task reports an error,
+which fails the update.
 
-Any other program may be working on its files too. So each write of data restarts its timeout, up to a limit.
+Other programs may be converting their files too. So each write of data restarts a task's start timeout, up to a limit.
 
 A *route* forwards the HTTP requests for a domain to a service. A *first deployment* is the one that creates a service.
 """
@@ -111,9 +112,9 @@ class ReadinessWatcher:
         self._post_if_changed(ready)
 
     async def _wait_for_ports(self, began: float) -> tuple[str, bool]:
-        """Waits until the task has opened its ports, may run without them, or has failed its start timeout.
+        """Waits until the task has opened its ports, may run without them, has exited, or has failed its start timeout.
 
-        Returns a remark if the task may run although a route's port is closed, and whether the task may run."""
+        Returns (remark, whether the task may run). The remark is empty unless the task may run with a route's port closed."""
         known, changed_at = None, began
         while (awaited := self.awaited()) and (listeners := await self.listeners()) is not None:
             now = self.backends.clock.monotonic()
@@ -123,7 +124,9 @@ class ReadinessWatcher:
             if closed is None:
                 return "", True
             if self.is_database_without_timeout and not listeners:
-                self._post_if_changed(events.NotReady(f"{closed.describe_wait()}; a database has no start timeout"))
+                self._post_if_changed(
+                    events.NotReady(f"{closed.describe_wait()}; no start timeout applies, because this is a database")
+                )
                 await self._sleep_until_next_poll(now - changed_at)
                 began = now
                 continue
@@ -193,7 +196,7 @@ class ReadinessWatcher:
 
     def _timeout_message(self, problem: str) -> str:
         limit = f"{self.timeout:g} s{self._timeout_suffix_about_writes}"
-        return f"not ready after {limit} (--start-timeout, x-start-timeout): {problem}"
+        return f"not ready after {limit} (set by --start-timeout or x-start-timeout): {problem}"
 
     @property
     def _timeout_suffix_about_writes(self) -> str:
@@ -225,8 +228,8 @@ class ReadinessWatcher:
     async def watch_open_ports(self) -> AsyncIterator[list[int]]:
         """Yields the open ports of a running task whenever they change. The tasks that replace it must open the same ports.
 
-        The polling ends with the start timeout, because those tasks would fail if they had to open a port that takes longer.
-        It slows down once a port is open."""
+        The polling ends when the start timeout is over, because a replacement could not open a later port in time either.
+        The polling slows down once a port is open."""
         age, known = 0.0, list[int]()
         while (listeners := await self.listeners()) is not None:
             if (ports := open_ports(listeners)) and ports != known:

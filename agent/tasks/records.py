@@ -1,7 +1,7 @@
 """The agent's record of each task: one line of JSON in STATE/tasks/ID.
 
-A record holds what a restarted agent cannot find out again: the observed status, and the stop signal and health check
-from the image. The assignments say which tasks exist and what their specs are.
+A record holds the facts that a restarted agent cannot find out again: the observed status, and the stop signal and health
+check from the image. It holds no spec, because the managers' assignments to the node list the tasks and their specs.
 
 Intermediate states are written in place and without a sync. This survives a crash of the agent. If the host crashes and
 the record is damaged, the agent uses the status that the managers have. The final state is synced and renamed into
@@ -109,10 +109,10 @@ class TaskRecords:
         (self._directory / task_id).unlink(missing_ok=True)
 
     def load(self) -> dict[str, TaskRecord]:
-        """Reads all records, by task id. A damaged record is logged and skipped, so its task is treated as new.
+        """Reads all records, by task id. Logs and skips a damaged record, and deletes leftover temporary files.
 
-        Raises OSError if the host is temporarily out of resources. Skipping a good record would be harmful, because a
-        new task begins by removing its running container."""
+        Raises OSError if the host is temporarily out of resources. Skipping a good record then would be harmful: its task could
+        be treated as new, and preparing a new task removes the container that runs under its id."""
         found: dict[str, TaskRecord] = {}
         for path in sorted(self._directory.iterdir()):
             if path.name.startswith("."):

@@ -5,7 +5,8 @@ once more. If the managers confirm that, they have a leader, and the failure is 
 process and root filesystem. It keeps its addresses and volumes, so the other nodes reach it without learning anything.
 
 A node cannot tell a lost quorum from a partition. In a partition, the managers may have replaced the task. So a task that
-could share data with its replacement never restarts. The task stops as soon as the node learns of its replacement.
+could share data with its replacement never restarts. A task that did restart stops as soon as the node learns that the
+managers have replaced it.
 """
 
 import logging
@@ -83,9 +84,10 @@ class InPlaceRestarts:
     ) -> int:
         """Starts the exited container again, unless a leader confirms the task's status first.
 
-        Returns the new pid, or 0 if a leader is reachable. Raises SwarmError.
+        Returns the new pid, or 0 if a leader is reachable. Raises SwarmError if the container cannot be created or started.
 
-        Clients see the container as `exited` until the restart. `started_at` is the monotonic time of its last start."""
+        `exited` is the container's description that clients see until the restart. `started_at` is the monotonic time of the
+        container's last start."""
         ran = self._backends.clock.monotonic() - started_at
         sink, again = self._host.sink, deepcopy(status)
         again.at.CopyFrom(
@@ -97,7 +99,12 @@ class InPlaceRestarts:
         self._container.publish(exited)
         self._backoff = min(MAXIMUM_DELAY, max(LEADER_TIMEOUT, 2 * self._backoff if ran < MAXIMUM_DELAY else 0.0))
         delay = max(self._backoff, seconds_of(spec.task.restart.delay))
-        log.warning("task %s has exited, and no leader is reachable; it restarts %g s after its exit", task.id, delay)
+        log.warning(
+            "task %s has exited, and no leading manager is reachable; "
+            "this node restarts it %g s after its exit, unless a leader responds first",
+            task.id,
+            delay,
+        )
         if await sink.confirmed(task.id, delay - LEADER_TIMEOUT):
             return 0
         await self._container.reset()

@@ -1,8 +1,9 @@
 """Checks that a new task does not answer its HTTP routes with a 5xx status, unless the old revision does too.
 
 The managers say which requests to send (`Expectation.route_checks`). The node sends them as a proxy would: from the host, to
-the tasks' addresses on the ingress network. It asks an old task each time, because a database that both revisions use may
-fail meanwhile. With the order `stop-first` that task is gone when the new one starts, so the node uses its last response.
+the tasks' addresses on the ingress network. Each check also sends the request to an old task, because a failure of a shared
+database would make both revisions fail. With the update order `stop-first`, the old task is gone when the new one starts, so
+the node uses the old task's last response.
 """
 
 import asyncio
@@ -80,7 +81,7 @@ class RouteChecks:
     _old_statuses: dict[int, int] = field(default_factory=dict)  # by the position of the check
 
     async def query_old_tasks(self, checks: Sequence[types.RouteCheck]) -> None:
-        """Sends each check's request to an old task, and remembers the status. If none is left, the last status stays."""
+        """Sends each check's request to an old task, and stores the status. Keeps the last status if no old task is left."""
 
         async def query_old_task(position: int, check: types.RouteCheck) -> None:
             if address := self.address_of_old_task(check.old_revision_id):
@@ -89,7 +90,7 @@ class RouteChecks:
         await asyncio.gather(*(query_old_task(*each) for each in enumerate(checks)))
 
     async def find_failing_route(self, checks: Sequence[types.RouteCheck], address: str) -> str:
-        """Names a route that fails on the task at `address`, but worked on the old task. Empty if the task passes."""
+        """Describes the first route that fails on the task at `address` but worked on the old task. Empty if there is none."""
         await self.query_old_tasks(checks)
         for position, check in enumerate(checks):
             old = self._old_statuses.get(position, 0)
@@ -98,5 +99,8 @@ class RouteChecks:
             ):
                 route = check.host + (check.path or "/")
                 answer = f"answers {route} with status {new}" if new else f"does not answer {route}"
-                return f"it {answer}; the old task answered with {old} (--no-route-check, x-route-check)"
+                return (
+                    f"it {answer}; the old task answered with {old} "
+                    "(if this is intended, use --no-route-check or `x-route-check: false`)"
+                )
         return ""

@@ -1,10 +1,10 @@
 """Sidecars: tasks that use the network of another container on their node (`--network container:NAME`).
 
-That container is the sidecar's *partner*. Its network is removed when it exits. In a *pod*, which the managers schedule as
-one unit, they name the partner, and the sidecar stops with it. A sidecar outside a pod chooses its partner, and fails when
-that exits. The task that replaces it chooses again.
+That container is the sidecar's *partner*. Its network is removed when it exits. A *pod* is a task and its sidecars, scheduled
+as one unit. In a pod, the managers choose the partner, and the sidecar stops when the partner exits. Outside a pod, the node
+chooses the partner, and the sidecar fails when the partner exits. The node then chooses again for the replacement task.
 
-A file beside the sidecar's log names the partner's process, for an agent that restarts.
+A file beside the sidecar's log records the partner's id and pid, so that a restarted agent can find the partner.
 """
 
 from collections.abc import Callable, Sequence
@@ -44,10 +44,10 @@ async def wait_for_partner(
     backends: Backends,
     progress: Callable[[str, str], None],
 ) -> Partner:
-    """Waits until the container whose network the sidecar joins runs, and records it in a file.
+    """Waits until the container whose network the sidecar joins runs, and records its id and pid in a file.
 
-    Raises NotFound if no such container appears in time, and OSError. There is no timeout for a container that is starting,
-    because it has images to pull and `pre_start` steps to run."""
+    Raises NotFound if no such container appears within TIMEOUT, and OSError if the file cannot be written. There is no timeout
+    for a container that is starting, because it has images to pull and `pre_start` steps to run."""
     missing_for, has_reported = 0.0, False
     while missing_for < TIMEOUT:
         if (partner := find(name)) and partner.pid:
@@ -60,8 +60,8 @@ async def wait_for_partner(
         missing_for, has_reported = 0.0 if partner else missing_for + POLL, True
         await backends.sleep(POLL)
     raise NotFound(
-        f'network container:{name}: no container or task of a service "{name}" runs on this node; '
-        "start it, or choose its node with --constraint"
+        f'network container:{name}: no container "{name}" and no task of a service "{name}" runs on this node; '
+        "start one, or place both on the same node with --constraint"
     )
 
 

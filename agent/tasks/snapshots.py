@@ -2,10 +2,10 @@
 
 A *release* is one update of one or more services. An *application* is a service whose replicas can share their volumes.
 
-An application gets a snapshot if that is cheap. An undeclared service (one that is not known to be a database or an
-application) gets one if there is room, and only if it shares a volume. A failed snapshot never fails the task, and
-these snapshots are never restored automatically. All tasks of one release use the same time in the snapshot's name, so
-the first task takes it for all.
+An application's volume gets a snapshot unless the copy would take too much time or disk space. An undeclared service (one
+that is not known to be a database or an application) gets snapshots only if it shares a volume and the disk has room. A failed
+snapshot never fails the task, and these snapshots are never restored automatically. All tasks of one release use the same
+timestamp in a snapshot's name, so only the first of them takes the snapshot.
 
 The module `data` takes the snapshots that may be restored automatically: those of databases, and of undeclared services that
 share no volume. The managers ask a task for at most one of the two kinds.
@@ -59,7 +59,10 @@ class ReleaseVolumeSnapshots:
                     )
             except TimeoutError:
                 self._skip_snapshots(
-                    dict.fromkeys(self._volumes_without_snapshot(), f"the copy took more than {TIMEOUT:g} s")
+                    dict.fromkeys(
+                        self._volumes_without_snapshot(),
+                        f"copying the volume was given up after {TIMEOUT:g} s, so as not to delay the update",
+                    )
                 )
             except (OSError, SwarmError) as error:
                 self._skip_snapshots(dict.fromkeys(self._volumes_without_snapshot(), str(error)))
@@ -76,7 +79,7 @@ class ReleaseVolumeSnapshots:
         return status
 
     def _local_volumes_with_data(self, task: types.TaskSpec) -> list[str]:
-        """The task's volumes that are directories of this node, and have data."""
+        """The names of the task's writable data volumes that are non-empty directories on this node. Omits caches."""
         spec, store = types.ServiceSpec(task=task), self._store
         return [
             name
@@ -131,7 +134,7 @@ class ReleaseVolumeSnapshots:
 
 
 async def _wait_with_deadline_paused(deadline: asyncio.Timeout, wait: WaitForOldTask) -> None:
-    """Suspends the timeout while the old task stops, and then restarts it."""
+    """Waits for the old task to stop, with `deadline` switched off. If it was set, it then gets a full TIMEOUT again."""
     is_set = deadline.when() is not None
     deadline.reschedule(None)
     await wait()

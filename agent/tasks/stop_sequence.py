@@ -53,7 +53,7 @@ class StopSequence:
     def handle_new_assignment(self, task: types.Task, index: int) -> None:
         """Notes at which Raft index the managers asked the task to stop, and whether they have shortened its grace period.
 
-        `task` is their version as of `index`. Call this before the worker stores `task`."""
+        `task` is the task as the managers had it at the Raft index `index`. Call this before the worker stores `task`."""
         if is_stop_desired(task.desired_state) and not is_stop_desired(self._worker.task.desired_state):
             self._stop_index = min(task.meta.version or index, index)
         if task.has_short_grace:
@@ -64,7 +64,9 @@ class StopSequence:
         self._grace_left = None
 
     async def wait_until_drained(self) -> None:
-        """Waits until all nodes have removed the task from DNS and virtual IPs, and no connection is in use."""
+        """Waits until all nodes have removed the task from DNS and virtual IPs, runs the pre-stop hook, and drains connections.
+
+        The task is stopped even if some nodes do not confirm the removal. A warning is then logged."""
         worker = self._worker
         is_announced = not is_final(worker.task.status.state)  # the managers take an orphaned task for stopped
         if not await self._host.watermark.reached(self._stop_index, is_announced=is_announced):
@@ -89,7 +91,7 @@ class StopSequence:
         await container.retry("it cannot be stopped", partial(container.stop, self._worker.record.stop_signal, left))
 
     async def kill_after_short_grace(self) -> None:
-        """Kills the container when a shortened grace period is over.
+        """Waits until the managers shorten the task's grace period, and kills the container DEFAULT_GRACE_PERIOD later.
 
         The managers may shorten the grace period after it has begun. The shorter period includes the time for draining
         connections and for the pre-stop hook."""

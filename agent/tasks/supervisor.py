@@ -4,8 +4,8 @@ It also removes leftovers: containers, networks and filesystems that belong to n
 assignments are known, from the disk or from a manager. Otherwise an agent that lost its files would stop containers
 that the managers still need.
 
-The *mirror* is the node's copy of its assignments. Assignments from the disk start no task, because the managers may have
-replaced it while the host was off. Such a task is *postponed* until a manager sends assignments.
+The *mirror* is the node's copy of its assignments. No task is started from assignments that were read from the disk, because
+the managers may have replaced the task while the host was off. Such a task is *postponed* until a manager sends assignments.
 
 A *pod* is a task with its *sidecars*, which are tasks that use its network.
 """
@@ -66,7 +66,7 @@ class TaskSupervisor:
     # -------------------------------------------------------------------------------------------------- recovery
 
     async def prepare_recovery(self) -> None:
-        """Reads the records of an earlier agent process and lists the existing containers. Changes nothing yet."""
+        """Loads the task records that an earlier agent process saved, and lists the existing containers. Starts no worker."""
         self._recovered = await asyncio.to_thread(self._host.records.load)
         self._found = await self._engine.found(ContainerOwner.TASK)
         if self._recovered:
@@ -117,7 +117,7 @@ class TaskSupervisor:
     async def accept_volume_options(self) -> None:
         """Records the volume options of all tasks that have run on this node, even if they have exited.
 
-        A later task may then mount an existing volume with those options, even if it was created with others.
+        A later task may then mount an existing volume with those options, even if the volume was created with other options.
         Call this after a restart of the agent."""
         volumes = self._backends.volumes
         for worker in list(self.workers.values()):
@@ -204,9 +204,10 @@ class TaskSupervisor:
                 self._host.sink.status(task_id, worker.status, urgent=True)
 
     async def wait_for_old_writers(self, task: types.Task) -> None:
-        """Waits for the exit of stopping tasks that must not use a volume together with `task`. Raises DeadlineExceeded.
+        """Waits for the exit of stopping tasks that must not use a volume together with `task`.
 
-        The node checks this itself, because the managers may not know those tasks, as after a restore of their state."""
+        Raises DeadlineExceeded if one has not exited after twice its grace period plus CLEAN_UP_TIMEOUT. The node checks this
+        itself, because the managers may not know those tasks, for example after their state was restored from a backup."""
         volumes, spec = self._backends.volumes, self.workers[task.id].spec or types.ServiceSpec()
         for name, users in (await asyncio.to_thread(volumes.all_users)).items():
             if task.id not in users:
@@ -261,7 +262,7 @@ class TaskSupervisor:
         return await self.remove_shared_volumes() and clean
 
     async def remove_shared_volumes(self) -> bool:
-        """Removes the shared volumes of pods that have ended for good. Returns whether all of them are gone."""
+        """Removes the shared volumes of pods that have ended and will not be restarted. Returns False if the removal fails."""
 
         def find_pods_to_keep() -> set[str]:
             known = (worker for worker in self.workers.values() if worker.is_assigned or not worker.machine.finished)
@@ -308,14 +309,14 @@ class TaskSupervisor:
         except TimeoutError as error:
             names = ", ".join(sorted(self.workers)[:5])
             raise DeadlineExceeded(
-                f"{len(self.workers)} tasks have not stopped within {timeout:g} s, among them {names}"
+                f"{len(self.workers)} tasks on this node have not stopped within {timeout:g} s; their ids include {names}"
             ) from error
         await self._remove_leftovers()
 
     async def stop_with_host(self) -> None:
-        """Stops every task because the host shuts down, and starts no other.
+        """Stops every task because the host shuts down, and starts no new task from then on.
 
-        The tasks' records stay, so the managers learn of the stop after the boot at the latest."""
+        The tasks' records stay on the disk, so a stop that is not reported now is reported after the next boot."""
 
         async def stop(worker: TaskWorker) -> None:
             try:
@@ -331,7 +332,7 @@ class TaskSupervisor:
         await asyncio.gather(*map(stop, self.workers.values()))
 
     def _start_workers_without_assignments(self) -> None:
-        """Starts workers for the recorded tasks for which no assignments have arrived. Those workers stop their tasks."""
+        """Stops the recorded and postponed tasks that have no worker yet, by starting workers with empty assignments."""
         for task_id, record in (self._recovered or {}).items():
             self._start_worker(task_id, record, Mirror())
         self._start_workers_for_postponed_tasks(Mirror())
@@ -360,9 +361,10 @@ class TaskSupervisor:
         ]
 
     def needs_lease_by_task(self) -> dict[str, bool]:
-        """Whether each unfinished task needs a lease now, by task id. Omits the tasks that can never have needed one.
+        """Whether each unfinished task needs a lease now, by task id.
 
-        A lease is the managers' expiring permission to run a task that must never run twice."""
+        A lease is the managers' expiring permission to run a task that must never run twice. The value is False for a sole
+        writer of shared storage without a lease, which the managers may have withdrawn. Other tasks without one are omitted."""
         tasks = (worker.task for worker in self.workers.values() if not worker.machine.finished)
         return {task.id: bool(task.lease) for task in tasks if task.lease or task.is_sole_writer}
 
@@ -375,7 +377,9 @@ class TaskSupervisor:
         return expected_ports_of(task, self._mirror)
 
     def address_of_old_task(self, task: types.Task, revision_id: str) -> str:
-        """The address of a serving task of that revision, with which a route check compares `task`. Empty if there is none."""
+        """The address of a task that serves requests with the old service revision `revision_id`. Empty if there is none.
+
+        The node compares that task's HTTP responses with those of the new `task`."""
         return address_of_old_task(task, revision_id, self._mirror)
 
     def worker(self, task_id: str) -> TaskWorker | None:
@@ -432,7 +436,7 @@ def must_wait_for_old_writer(
 ) -> bool:
     """Whether `task` must wait for the exit of `old`, which uses the same volume.
 
-    It must if `old` is being removed. It also must if `old` is stopping, and either the volume allows only one writer
+    True if `old` is being removed. Also true if `old` is stopping, and either the volume allows only one writer
     (`is_single`), or both tasks have the same slot and the volume is neither a cache nor read-only."""
     mounts = spec.task.container.mounts
     with_data = {each.source for each in shared_mounts(mounts) if holds_data(each)}

@@ -33,7 +33,7 @@ class TeamLimitWatcher:
     """Applies the teams' size limits to volumes, and reports nearly full volumes and refused connections.
 
     `changed` is called when `reports` has changed. `mirror` returns the node's assignments. The caller must signal
-    `assigned` after each change of them."""
+    `assigned` whenever the assignments change."""
 
     mirror: Callable[[], Mirror]
     volumes: VolumeStore
@@ -73,8 +73,9 @@ class TeamLimitWatcher:
         return {id_: task for id_, task in self.mirror().tasks.items() if task.team_id or task.HasField("team_limits")}
 
     async def _measure_volume(self, name: str) -> int:
-        """The volume's size in bytes, from a walk through its files. The longer a walk takes, the longer its result is
-        reused."""
+        """The total size of the volume's files in bytes, or 0 if adding them up takes longer than COUNT_TIMEOUT.
+
+        The result is cached. The longer the measurement took, the longer it stays in the cache."""
         now = asyncio.get_running_loop().time
         began = now()
         self._counts = {volume: count for volume, count in self._counts.items() if count[1] > began}

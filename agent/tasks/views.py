@@ -1,6 +1,6 @@
 """Describes a task's container for commands such as `ps` and `inspect`, and for the archive that keeps its log.
 
-The `status` arguments are the agent's own, which may be newer than the managers'.
+Each `status` argument is the task's status on this node, which may be newer than the managers' copy in `task.status`.
 """
 
 from collections.abc import Callable, Mapping
@@ -33,7 +33,7 @@ def container_view(
 
 
 def locate_volumes(view: LocalContainer, placeholders: Callable[[], Values], path_of: Callable[[str], Path]) -> None:
-    """Fills in each mount's target, and each volume's name and host path. The managers do not know these paths."""
+    """Expands the placeholders in the mount targets and volume names of `view`, and adds each volume's path on the host."""
     for mount in view.mounts:
         if "{{" in mount.target:
             mount.target = shown_target(mount.target, placeholders())

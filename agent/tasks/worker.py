@@ -59,8 +59,14 @@ from agent.volumes import guard
 
 log = logging.getLogger(__name__)
 
-LEASE_EXPIRED = "killed because the lease of its volume expired: the node did not reach the managers in time"
-OWN_LEASE_EXPIRED = "killed because its lease expired: the node did not reach the managers in time"
+LEASE_EXPIRED = (
+    "killed because the lease of its volume expired: "
+    "the node did not reach the managers in time to renew its permission to write to the volume"
+)
+OWN_LEASE_EXPIRED = (
+    "killed because its lease expired: "
+    "the node did not reach the managers in time to renew its permission to run the task"
+)
 SIDECAR_MARGIN = 5.0  # seconds that a stopped task keeps its network after the grace period of its sidecars
 _PAST_DRAINING = (events.Phase.STOPPING, events.Phase.CLEANING, events.Phase.DONE, events.Phase.FORGOTTEN)
 
@@ -139,7 +145,7 @@ class TaskWorker:
         await self.finished.wait()
 
     def unassign(self) -> None:
-        """Stops and forgets the task, because the managers no longer know it or the node leaves."""
+        """Begins to stop the task and remove it from this node, because it is no longer assigned or the node leaves."""
         if self.is_assigned:
             self.is_assigned = False
             self._post(events.Unassigned())
@@ -147,7 +153,8 @@ class TaskWorker:
     def post_first_event(self, found: ContainerState | None) -> None:
         """Posts `Assigned` for a new task, or `Recovered` for one that an earlier agent process recorded.
 
-        `found` is the state of the container that this earlier process left, if any."""
+        `found` is the state of the container that the earlier process left, if any. The worker adopts that container, unless
+        the task had not started and must repeat its `pre_start` steps or snapshots."""
         self.data.restore_from_record()
         if not self.status.state:
             self._post(events.Assigned(self.task.desired_state))
@@ -199,7 +206,7 @@ class TaskWorker:
         return values_of(self.task, self.spec or types.ServiceSpec(), self._host.node())
 
     async def run(self) -> None:
-        """Passes events to the state machine, and executes its commands, until the task is forgotten."""
+        """Passes events to the state machine, and executes its commands, until the task has been removed from this node."""
         try:
             while not self.container.is_removed:
                 event = await self._events.get()
@@ -267,7 +274,7 @@ class TaskWorker:
             self._start_job(job, failures.unhealthy_event)
 
     async def _record_and_send_status(self, reports: tuple[events.Report, ...]) -> None:
-        """Applies the reports to the task's status in order, saves the result if needed, and sends it to the managers."""
+        """Applies the state machine's reports to the status, saves important changes, and sends the status to the managers."""
         begins_to_run = not self.status.HasField("running_since") and any(
             report.state == types.TASK_STATE_RUNNING for report in reports
         )
@@ -336,7 +343,7 @@ class TaskWorker:
         )
 
     def _record_exposed_database_ports(self, image: ImageConfig) -> None:
-        """Records in the status which well-known database ports the image exposes. The next report sends them."""
+        """Records in the status which well-known database ports the image exposes, without sending the status yet."""
         status, exposed = deepcopy(self.status), exposed_ports(image.exposed)
         status.exposed_ports[:] = sorted(port for port in DATABASE_PORTS if (port, "tcp") in exposed)
         self.record = replace(self.record, status=status)
@@ -450,7 +457,7 @@ class TaskWorker:
             await run_shielded(asyncio.to_thread(self._host.records.write, self.record))
 
     async def _drain(self) -> None:
-        """Waits until the task's connections have finished, or for a sidecar those of its partner. Posts Drained."""
+        """Drains the task's connections, and posts Drained. A sidecar whose partner stops too waits for the partner's drain."""
         if self.task.attachments:
             await self._stop_sequence.wait_until_drained()
         elif (partner := self._others.worker(self.task.partner_id)) is not None and partner.should_stop:
@@ -508,7 +515,7 @@ class TaskWorker:
         return sidecar_problem(self.task, ((worker.task, worker.status) for worker in workers))
 
     def _update_pod_readiness(self) -> None:
-        """Passes this task's progress on to the other tasks of its pod, which may wait for it to be ready or drained."""
+        """Notes that this task runs or has drained, and lets its partner check again whether the pod is ready."""
         if self.machine.phase in _PAST_DRAINING:
             self.drained.set()
         elif self.machine.phase is events.Phase.RUNNING and not self.pod.has_begun:
@@ -534,8 +541,8 @@ class TaskWorker:
     async def _wait_for_sidecars_to_finish(self) -> None:
         """Waits a limited time until the task's sidecars have finished.
 
-        So the sidecars keep their network while they stop, and a successor that starts after this task finds the whole
-        pod gone."""
+        This lets the sidecars keep their network while they stop. It also makes the whole pod end before a replacement
+        task that waits for this task starts."""
         for sidecar in self._others.sidecars_of(self.task):
             with suppress(TimeoutError):
                 if sidecar.status.container.pid:
@@ -576,7 +583,7 @@ class TaskWorker:
     def _start_job(self, job: Callable[[], Awaitable[None]], failed: Callable[[SwarmError], Event]) -> None:
         """Runs a job in the background. If it fails, `failed` turns the error into an event.
 
-        Each job has its own `failed`, because the phase does not show which of the jobs failed."""
+        Each job has its own `failed`, because several jobs run at once, and the state machine cannot tell which one failed."""
         running = asyncio.create_task(failures.run_job(self.task_id, job, lambda error: self._post(failed(error))))
         self._jobs.add(running)
         running.add_done_callback(self._jobs.discard)

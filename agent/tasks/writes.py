@@ -1,15 +1,15 @@
 """Finds out where a task writes data: in directories of the host, and in volumes.
 
 The managers keep a slot on the node that has its data. An update or a drain may follow right after a write. So the node
-reports a change at once, and the final status lists all changes. A write to an anonymous volume only makes the module
-`anonymous` scan its files.
+reports a change at once, and the final status lists all changes. A write to an anonymous volume is not reported
+here: it makes the module `anonymous` scan that volume.
 
-A database's first task may write before it opens its port. So directories with only logs or similar files are recorded too.
-They are reported once the task turns out to be a database.
+A task may be recognised as a database only when it opens its port, which can be after its first writes. So directories in
+which only logs or similar files have changed are recorded too. They are reported once the task turns out to be a database.
 
-Writes to named volumes matter in two cases. Each write of data restarts the start timeout, so all mounts of a task that
-starts slowly are watched until it is ready. And if a service is not known to be a database or an application, its first
-write shows that its replicas must share that volume.
+Writes to named volumes matter in two cases. First, each write of data resets the timeout for the task's start, so all mounts of
+a task that starts slowly are watched until it is ready. Second, if a service is not known to be a database or an *application*
+(a service whose replicas can share their volumes), its first write to a volume shows that its replicas must share that volume.
 """
 
 import asyncio
@@ -103,7 +103,7 @@ class TaskWriteWatcher:
     async def start_watching(self, launch: Launch) -> None:
         """Starts to watch the data mounts for writes.
 
-        Call this when a step or the container has been created, and before it starts."""
+        Call this when the container of the task or of a `pre_start` step has been created, and before that container starts."""
         if mounts := [*self._data_mounts(launch, launch.image.config), *self._volumes_that_replicas_may_share(launch)]:
             pid = await self._current_pid()
             async for place, _ in self._mounts_to_watch(mounts):
@@ -156,7 +156,7 @@ class TaskWriteWatcher:
                 yield _DataMount(str(path / mount.volume.subpath), mount.target, name=mount.source)
 
     def _volumes_that_replicas_may_share(self, launch: Launch) -> list[_DataMount]:
-        """The local named volumes whose first write may decide where further replicas run."""
+        """The local named volumes to which the task has not written yet. Empty unless `watches_named_volumes` is true."""
         facts, volumes = self._facts(), self._backends.volumes
         if facts.spec is None or not watches_named_volumes(facts.task, facts.spec, is_database=facts.is_database):
             return []
@@ -169,13 +169,14 @@ class TaskWriteWatcher:
     def reclassify_writes(self) -> None:
         """Reports the directories with only logs or similar files too, if the task has turned out to be a database.
 
-        Call this when the task's open ports change, because they may show that."""
+        Also requests a scan of the anonymous volumes. Call this when the task's open ports change, because a port can
+        identify a database."""
         self._anonymous.request_scan()
         if self._has_directories_to_report_if_database() and self._facts().is_database:
             self._report_requested.set()
 
     def _has_directories_to_report_if_database(self) -> bool:
-        """Whether there are directories to report if the task turns out to be a database."""
+        """Whether some directories are still unreported because they seem to hold only logs or similar files."""
         return bool(self._without_data - self._directories or self._shared_without_data - self._shared)
 
     def prepare_for_restart(self) -> None:
@@ -183,7 +184,7 @@ class TaskWriteWatcher:
         self._is_watching = False
 
     async def report_changes(self, send: Callable[[], Awaitable[None]]) -> None:
-        """Calls `send` whenever there is more to report, until it is cancelled."""
+        """Runs the file watch until cancelled, and calls `send` whenever the status has a new directory or volume to list."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch.run())
             while await self._report_requested.wait():

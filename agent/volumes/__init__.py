@@ -1,4 +1,4 @@
-"""The volumes of a node, their versions and leases, and the copies that it keeps for other nodes. Start at `store`.
+"""Manages a node's volumes, and the replicas that the node keeps of other nodes' volumes. Start reading at `store`.
 
 These words have one meaning throughout the package:
 

@@ -1,8 +1,8 @@
 """Remembers which mounts may use an existing volume although they ask for other driver options than it has.
 
 Older releases (up to feature level 10) could ignore this difference, so a service may have run with it for months. That
-service must be able to start again. The node accepts options only after a task has run with them. So a mount that the
-node has refused never gets the volume.
+service must be able to start again. A mount's options are recorded as accepted only after a task has run with them on
+this node. So a mount that was refused because of its options stays refused.
 """
 
 import hashlib
@@ -38,8 +38,8 @@ class AcceptedOptions:
             durable.write_atomically(self._file(wanted.name), "\n".join(sorted(digests)).encode())
         except OSError as error:
             log.warning(
-                "after swarmd restarts, it may refuse mounts of the volume %s that have other driver options, "
-                "because it cannot record that they are allowed: %s",
+                "a task uses the volume %s with other driver options than the volume was created with; swarmd cannot "
+                "save this exception, so after swarmd restarts, it may refuse to start that task: %s",
                 wanted.name,
                 error,
             )
@@ -50,7 +50,7 @@ class AcceptedOptions:
         return _digest_of_options(wanted, existing) in self._read_digests(wanted.name)
 
     def forget(self, name: str) -> None:
-        """Forgets the options of a volume. Raises OSError."""
+        """Forgets all mount options that were accepted for the volume. Raises OSError."""
         self._unstored.pop(name, None)
         self._file(name).unlink(missing_ok=True)
 

@@ -1,5 +1,5 @@
-"""Finds out whether a task has only added files to a volume, and changed none. After a rollback, the earlier version of
-its program then finds its own files as it left them.
+"""Finds out whether a task has only added files to a volume, and changed none. If so, a rollback is safe for the
+earlier version of the program, because all files that it wrote are unchanged.
 
 Only *data files* count: changes to logs, lock files and the like are ignored. A new journal file is treated as a change
 of existing data. A store such as SQLite keeps its changes there for a while, and leaves its other files as they are.
@@ -21,7 +21,7 @@ _JOURNAL = re.compile(r"(^|[/._-])(wal|journal)([/._-]?\d*$|/)|(^|/)\d+\.log$", 
 class DataFiles(NamedTuple):
     """The data files below a path, and the journal files among them.
 
-    Each file is represented by a hash of its name, inode and mtime. So a change of its owner does not show."""
+    Each file is represented by a hash of its name, inode and mtime. So a file that only got a new owner keeps its hash."""
 
     files: frozenset[int]
     journals: frozenset[int]

@@ -54,7 +54,7 @@ async def unpack(chunks: AsyncIterator[bytes], directory: Path) -> int:
         raise ResourceExhausted("the disk of this node is full; the volume was left as it was")
     if "Archive is compressed" in failure:
         raise InvalidArgument(
-            "the archive is compressed; unpack it first, as in `zcat FILE | swarmctl volume restore NAME`; "
+            "the archive is compressed; decompress it first, as in `zcat FILE | swarmctl volume restore NAME`; "
             "the volume was left as it was"
         )
     if failure or last != END:

@@ -87,7 +87,7 @@ class CopyStore:
         return sorted(place.name for place in self._directory.glob("*"))
 
     def directory(self, volume: str) -> Path:
-        """The directory with all copies of the volume, also a partial one."""
+        """The directory that holds this node's complete, incoming and earlier copies of the volume."""
         return self._directory / volume
 
     async def size(self, volume: str) -> int | None:
@@ -240,9 +240,9 @@ class CopyStore:
         return self._spares.setdefault(volume, SpareFiles(self._directory / volume / _SPARES))
 
     async def drop_spares(self, volume: str) -> None:
-        """Removes the volume's `spare_files`, so that later rounds start only from the complete copy.
+        """Removes the older versions of the volume's large files, so that later rounds start only from the complete copy.
 
-        The caller is inside `locked`. Raises Unavailable."""
+        The caller is inside `locked`. Raises Unavailable if a new copy of the volume waits for the rest of its copy set."""
         if volume in self._waiting:
             raise Unavailable(
                 f"a new copy of the volume {volume} is waiting for the other volumes of its stack to arrive; "
@@ -259,7 +259,9 @@ class CopyStore:
         await self._prune_earlier_copies_if_low_on_space(volume)
         if room := _bytes_above_reserve(place, 1):
             return room
-        raise ResourceExhausted(f"the disk of {place} is full")
+        raise ResourceExhausted(
+            f"the disk of {place} is full; free some space, so that the volume {volume} can be copied to it"
+        )
 
     async def drop_incoming(self, volume: str) -> None:
         """Removes an incoming copy that cannot be completed, to free its space. The caller is inside `locked`."""
@@ -267,11 +269,11 @@ class CopyStore:
         await _remove_copy(self._directory / volume / "incoming")
 
     async def receive_file_list(self, volume: str, chunks: AsyncIterator[bytes]) -> None:
-        """Receives the sender's file list, and marks the files that have changed since the last list, so that rsync
-        checks them.
+        """Receives the sender's file list. If a file has changed but kept its mtime, this shifts the mtime of the local file,
+        so that rsync does not skip it.
 
-        A new incoming copy starts as hard links to the complete copy. Call this before rsync looks at any file. The
-        caller is inside `locked`. Raises SwarmError."""
+        If the incoming copy is new, this first fills it with hard links to the files of the complete copy. Call this before
+        rsync looks at any file. The caller is inside `locked`. Raises SwarmError."""
         place = self._directory / volume
         new, incoming, complete = place / "versions.new", place / "incoming", self.complete_directory(volume)
         try:
@@ -330,9 +332,9 @@ class CopyStore:
         return self._waiting[volume]
 
     async def complete_together(self, request: CompleteCopiesRequest) -> None:
-        """Makes the incoming copies of these volumes the complete ones: all of them, or none.
+        """Makes the incoming copies of the volumes in `request` the complete ones: all of them, or none.
 
-        Do not cancel it. Raises SwarmError."""
+        The caller must shield this call from cancellation. Raises SwarmError."""
         names = sorted(set(request.volumes))
         async with AsyncExitStack() as stack:
             for name in names:
@@ -361,7 +363,11 @@ class CopyStore:
             if exists(self._completing):
                 await asyncio.to_thread(self._make_set_complete)
         except OSError as error:
-            log.warning("volumes that fail over together may have copies from different times for now: %s", error)
+            log.warning(
+                "an interrupted update of this node's copies of a stack's volumes could not be finished, "
+                "so these copies may be from different times: %s",
+                error,
+            )
 
     def _make_set_complete(self) -> None:
         set_round = self._completing.read_bytes().decode()
@@ -400,7 +406,9 @@ class CopyStore:
             durable.sync(place)
 
     async def _clean_up_replaced_copy(self, new: VolumeMetadata, size: int) -> None:
-        """Retains the copy that `new` has replaced, or removes it if `retention` does not need it."""
+        """Keeps the copy that `new` has replaced as an earlier copy, or removes it if `copies_to_keep` does not select it.
+
+        Other earlier copies are removed too if they have expired, or if the disk is low on space."""
         replaced = self._directory / new.volume / "incoming"
         try:
             await self._keep_as_earlier_copy(new, replaced, size)
@@ -437,7 +445,7 @@ class CopyStore:
         return found
 
     async def _prune_earlier_copies_if_low_on_space(self, held: str) -> None:
-        """Removes earlier copies while the disk is low on space.
+        """Frees space while the disk is low on it: waits until the trash is empty, then removes spare files and earlier copies.
 
         It begins with the volume `held`, whose lock the caller has. It skips other volumes whose copies are locked."""
         if _bytes_above_reserve(self._directory / held, LOW_SPACE_RESERVES):
@@ -459,7 +467,9 @@ class CopyStore:
                         await _remove_copy(place)
 
     async def remove(self, volume: str) -> int:
-        """Removes all copies of a volume. Returns how many bytes they had. Raises Unavailable."""
+        """Removes all copies of a volume. Returns how many bytes they had.
+
+        It cancels a transfer that is running. Raises Unavailable if the copies stay locked for LOCK_TIMEOUT seconds."""
         async with self.locked(volume, interrupt_after=0):
             size = await self.size(volume) if exists(self._directory / volume) else 0
             await self.remove_while_locked(volume)

@@ -2,8 +2,8 @@
 
 The managers list two kinds on the node's object. A *discarded* volume is removed as soon as no container uses it. A
 volume that is *set aside* has data that no task uses any more, but is retained for `SET_ASIDE_FOR` seconds in case of a
-rollback. If its disk is low on space, the oldest are removed earlier. Those of a removed service go last if their data
-mattered enough to tie the service's task to this node (`SetAsideVolume.binds`).
+rollback. If the disk is low on space, such volumes are removed earlier, oldest first. The volumes of a removed service are
+removed last if their data had pinned the service's task to this node (`SetAsideVolume.binds`).
 """
 
 import asyncio
@@ -38,8 +38,7 @@ class AnonymousVolumeCleaner:
         self._changed = Pulse()
 
     def update_from_node(self, node: Node) -> None:
-        """Reads from the node's object which anonymous volumes to remove or to retain, and wakes the loop if that has
-        changed."""
+        """Reads the lists of discarded and set-aside volumes from `node`. If a list has changed, wakes the loop in `run`."""
         wanted = set(node.discarded), list(node.set_aside)
         if wanted != (self._discarded, self._set_aside):
             self._discarded, self._set_aside = wanted

@@ -2,8 +2,9 @@
 
 rsync misses files that changed while their size and time stayed the same. That happens with mapped files, two writes within
 one tick of the clock, and tools that give all files one time (npm, Nix). So before each run of rsync, the sender
-sends a list with each file's inode and ctime, and the receiver compares it with the last one. If those have changed but
-the mtime has not, the receiver shifts the mtime of its own file by one nanosecond. Then rsync compares the contents.
+sends a list with each file's inode and ctime, and the receiver compares it with the last one. If a file's inode or ctime
+has changed but its mtime has not, the receiver shifts the mtime of its own file by one nanosecond. Then rsync compares the
+contents.
 
 The lists are files, because a volume can have millions of entries.
 """
@@ -115,7 +116,7 @@ def compress_list(listing: IO[bytes]) -> Iterator[bytes]:
 
 
 def decompress_chunk(chunk: bytes) -> bytes:
-    """Decompresses a chunk of the list. Raises InvalidArgument."""
+    """Decompresses a chunk from `compress_list`. Raises InvalidArgument if the chunk is damaged."""
     try:
         return zlib.decompressobj().decompress(chunk, _CHUNK_BYTES)
     except zlib.error as error:
@@ -182,7 +183,8 @@ async def prune_and_verify_tree(listing: Path, tree: Path) -> None:
 def _remove_unlisted_files(differences: Path, tree: Path) -> list[Path]:
     """Removes the files that only `tree` has, and returns the directories that only `tree` has.
 
-    `differences` is the output of `comm`, which indents these records. Raises Conflict if any other record is in it."""
+    `differences` is the output of `comm`, which indents the records that only `tree` has. Raises Conflict if a record is not
+    indented, because `tree` then lacks a listed file or has another version of it."""
     for record in _read_records(differences):
         if not record.startswith("\t"):
             raise Conflict(f"the copy lacks the latest version of the file {record.partition(' ')[2]!r}")

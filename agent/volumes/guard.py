@@ -3,10 +3,10 @@
 A *lease* is the managers' permission, for a limited time, to run a task or use a volume. When it has expired, another
 node may take over.
 
-`python -m agent.volumes.guard RUN` is a small process that survives `swarmd`. It reads RUN/leases, where `swarmd` writes until
-when each container may run. From then on it kills every process of the container, repeatedly, until `swarmd` removes
-the entry. It exits when the file has no entries. The times are seconds of CLOCK_BOOTTIME, which also counts while the
-host is suspended.
+`python -m agent.volumes.guard RUN` is a small process that survives `swarmd`. It reads RUN/leases, in which `swarmd`
+records the expiry time of each container's lease. After that time, the guard kills every process of the container,
+repeatedly, until `swarmd` removes the entry. The guard exits when the file has no entries. The times are seconds of
+CLOCK_BOOTTIME, which also counts while the host is suspended.
 
 A signal that is meant for `swarmd` often reaches the guard too, while the containers continue. So after any signal that it can
 catch, the guard stays until the leases have expired and the containers are gone.
@@ -109,7 +109,11 @@ async def kill_expired_containers(run: Path, is_asked_to_stop: Callable[[], bool
                 is_needed = True
             elif has_processes(id_, entry):
                 is_needed = True
-                log.warning("killing container %s, because its lease has expired", id_)
+                log.warning(
+                    "killing container %s, because the managers have not renewed its permission to run (its lease) in time, "
+                    "and another node may take over",
+                    id_,
+                )
                 cgroups.kill(host, entry.cgroup_parent, id_)
                 await cgroups.freeze(host, entry.cgroup_parent, id_, frozen=False)  # frozen processes do not exit
         if is_asked_to_stop() and not is_needed:
@@ -133,7 +137,10 @@ def main() -> None:
         with suppress(OSError):  # the host may forbid it
             Path("/proc/self/oom_score_adj").write_text("-1000")
         logs.set_up(name="swarm-guard")
-        log.info("the lease guard runs as process %d", os.getpid())
+        log.info(
+            "the lease guard runs as process %d; it kills containers whose permission to run on this node has expired",
+            os.getpid(),
+        )
         announce_ready(ready)
         asyncio.run(kill_expired_containers(run, lambda: bool(caught)))
 

@@ -5,7 +5,7 @@ copies and backups. It consists of *branches*, each a random id with a counter (
 new branch begins whenever the files could diverge from others of the same volume, as after a restart or a restore. Its
 *term* names the decision, such as a move or a promotion, that put the files into use.
 
-A new version is on the disk before the writes that it stands for. A volume's *primary node* is the one that uses it,
+A new version is written to the disk before the volume's files change. A volume's *primary node* is the one that uses it,
 and sends its copies. A volume that the managers never gave a primary node is never copied, so its version does not
 advance. All methods read or write files; those that write raise OSError.
 """
@@ -59,8 +59,8 @@ class VersionHistory:
     def version_report(self, name: str, about: VolumeMetadata, *, in_use: bool) -> Contents:
         """Builds the report of a volume's version for the managers.
 
-        The version of a volume in use advances between two reports, and its copies follow. It must never seem older than
-        they are, so its position is reported as `OPEN`, which is ahead of all others."""
+        A volume in use may send newer versions to its copies before its next report. The managers must never take the volume
+        for older than a copy, so its position is reported as `OPEN`, which is higher than any real position."""
         report = volume_versions.summary(name, about)
         report.compared = about.compared
         branch, _ = self._tips.get(name, (0, 0))  # not its position, which another thread may be raising
@@ -126,20 +126,19 @@ class VersionHistory:
             self._advance_version(name, about)
 
     def supersede(self, name: str, terms: Sequence[Term]) -> None:
-        """Records that this volume replaces all other files of the same volume whose versions have one of these `terms`.
+        """Records that this node's volume takes precedence over every copy or backup whose version has one of these `terms`.
 
-        A term names the decision, such as a move or a promotion, that put those files into use. Call this only for a
-        volume that has no primary node."""
+        A term names a decision, such as a move or a promotion, that put a version into use. Call this only for a volume that
+        has no primary node."""
         with self.edit_metadata(name) as about:
             if not all(volume_versions.supersedes(about.version, term) for term in terms):
                 own = Term(series=self._new_id(), number=1)
                 about.version.CopyFrom(volume_versions.in_term(about.version, own, terms))
 
     def mark_as_compared(self, name: str, version: ContentsVersion) -> None:
-        """Records that this node's old files of the volume were compared byte by byte with the files now in use, and
-        match.
+        """Records that this node's volume was compared byte by byte with the copy that replaces it, and matches.
 
-        It does nothing if the old files no longer have this `version`. The next write clears the mark."""
+        It does nothing if this node's volume no longer has this `version`. Advancing the version clears the mark."""
         with self.edit_metadata(name) as about:
             if about.version.branches and about.version.branches == version.branches:
                 about.compared = True

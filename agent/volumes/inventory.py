@@ -108,10 +108,9 @@ class VolumeInventory(VolumeUses):
         return False
 
     def volumes_saved_before_repair(self, name: str) -> list[str]:
-        """The names of the volumes `NAME.before-TIME` that hold files which were saved before a damaged copy was
-        repaired.
+        """The names of the volumes `NAME.before-TIME` into which files of this node's copy were saved before a repair.
 
-        A checksum comparison found that these files differed between the volume `name` and this node's copy. Reads files."""
+        A repair overwrites the files of a copy whose checksums differ from those in the volume `name`. Reads files."""
         earlier = (each for each in self._names() if each.rpartition(".")[0] == name)
         return [each for each in earlier if DIFFERING_LABEL in self._spec(each).labels]
 
@@ -164,7 +163,9 @@ class VolumeInventory(VolumeUses):
         return sorted(name for name in names if not name.startswith(".") and name != _NOT_A_VOLUME)
 
     def _spec(self, name: str) -> types.VolumeSpec:
-        """Reads the volume's spec. An earlier release may have written no file, or one that a power cut left empty."""
+        """Reads the volume's spec. If the spec file is missing or damaged, the result has only the volume's name.
+
+        An earlier release may have written no file, or one that a power cut left empty."""
         spec = types.VolumeSpec()
         with suppress(FileNotFoundError, DecodeError):
             spec = types.VolumeSpec.FromString(self._spec_file(name).read_bytes())
@@ -197,7 +198,9 @@ class VolumeInventory(VolumeUses):
         return newest
 
     def _record_time_of_use(self, name: str, at: float | None = None) -> None:
-        """Records that a task or a restore used the volume, by default now. The scheduler places new services by this time."""
+        """Records that a task or a restore used a named volume at the time `at`, by default now.
+
+        The scheduler places new services by this time. The volume also loses its mark as one that was created by hand."""
         if _REPORTED.fullmatch(name):
             with suppress(OSError):  # a full disk must not keep a container from stopping
                 self._standalone_marker(name).unlink(missing_ok=True)
@@ -206,7 +209,9 @@ class VolumeInventory(VolumeUses):
                     os.utime(self._last_use_marker(name), (at, at))
 
     def _used_at(self, name: str) -> float:
-        """When the volume was last used. Earlier releases recorded less, or nothing. Raises FileNotFoundError."""
+        """The recorded time of the volume's last use. Without a record, the mtime of its spec file, or else of its directory.
+
+        Raises FileNotFoundError if the volume does not exist."""
         noted = (path for path in (self._last_use_marker(name), self._spec_file(name)) if exists(path))
         return next(noted, self.path(name)).stat().st_mtime
 

@@ -1,8 +1,9 @@
 """Holds this node's leases: the managers' permissions, for a limited time, to use a volume that can fail over, or to
 run a task that must never run on two nodes at once. `swarm.specs.scheduling.leases` has the rules.
 
-Each heartbeat requests them. A separate process (`guard`) gets a list of the containers that need a lease, and kills
-them when it expires. If the guard cannot start, this process does its work. No container may start without its leases.
+Each heartbeat requests the leases. A separate process (`guard`) gets a list of the containers that need a lease, and kills
+each container whose lease expires. If the guard cannot start, the agent kills those containers itself. No container may
+start without its leases.
 """
 
 import asyncio
@@ -40,7 +41,7 @@ def needs_lease(volume: types.Volume) -> bool:
 
 
 def renewed_expiry(expiry: float, *, asked_at: float) -> float:
-    """When a lease expires after its renewal. It lasts from the request, however late the response arrives."""
+    """Returns the new expiry time of a renewed lease: LEASE seconds after the request, and never earlier than `expiry`."""
     return max(expiry, asked_at + LEASE)
 
 
@@ -52,7 +53,7 @@ class Leases:
     * `users` returns for each volume name the containers that use the volume.
     * `parent_of` returns the parent cgroup of a container.
     * `on_first` is called when a volume gets its first lease. The managers let the volume fail over only after this
-      node has reported that."""
+      node has reported that it got a lease."""
 
     def __init__(
         self,
@@ -139,12 +140,12 @@ class Leases:
         """Waits until this node has the volume's lease, if the volume needs one. Raises NoLease after a timeout, or if
         the volume is leaving this node.
 
-        Call this before a container starts, but after its use of the volume was recorded, so that the guard gets its id."""
+        It also updates the guard's list. So call it before a container starts, but only once `users` returns that container."""
         volume = next((each for each in self._volumes() if each.spec.name == name), None)
         if volume is None or not needs_lease(volume):
             return
         if volume.home.keeps_lease and volume.home.HasField("leaving_since"):  # the lease is only for those that stop
-            raise NoLease(f"the volume {name} is moving to another node")
+            raise NoLease(f"the volume {name} is moving to another node, so no new container may use it here")
         await self._wait_for_lease(volume.id, f"use the volume {name}, which could be in use elsewhere")
 
     async def wait_for_task(self, task_id: str) -> None:
@@ -183,7 +184,7 @@ class Leases:
             self._guard_failed.clear()
 
     async def refresh_guard(self) -> None:
-        """If any container has a lease, updates the list of the guard process and restarts that process if it has died."""
+        """Updates the guard's list of containers, and restarts the guard if it has died. Does nothing if that list is empty."""
         if guard.read_leases(self._run):
             await self._update_guard()
 
@@ -204,7 +205,8 @@ class Leases:
                 except (SwarmError, OSError) as error:
                     self._guard_failed.set()
                     log.error(
-                        "the lease guard did not start, so containers would outlive their lease if swarmd dies: %s",
+                        "the lease guard did not start, so if swarmd dies, nothing stops this node's containers "
+                        "before their replacements start on another node: %s",
                         error,
                     )
 
@@ -212,7 +214,7 @@ class Leases:
 def leases_by_container(
     volumes: Iterable[types.Volume], users: Mapping[str, Sequence[str]], tasks: Mapping[str, bool]
 ) -> dict[str, set[str]]:
-    """The ids of the leases that each container needs. An empty set means that it needs none any more."""
+    """Maps each container's id to the ids of the leases that it needs. An empty set means that it needs no lease any more."""
     needs = {id_: {id_} if has_lease else set() for id_, has_lease in tasks.items()}
     for volume in volumes:
         for id_ in users.get(volume.spec.name, ()):

@@ -37,8 +37,8 @@ class SettledFiles(NamedTuple):
 class Tree:
     """Opens the directories below a volume's root without following symbolic links.
 
-    So a container cannot redirect it out of the volume by replacing a directory with a link. It keeps the last
-    directory and its parents open, so it does not notice if they move."""
+    So a container cannot lead the agent out of the volume by replacing a directory with a link. The most recently opened
+    directory and its parents stay open, so a `Tree` does not notice if they are moved."""
 
     def __init__(self, root: str) -> None:
         self._names: list[bytes] = []
@@ -77,7 +77,9 @@ class Tree:
         return [] if handle is None else os.listdir(b"/proc/self/fd/%d" % handle)  # noqa: PTH208
 
     def walk(self) -> Iterator[tuple[bytes, os.stat_result]]:
-        """Yields the path and status of everything below the root, parents first. Skips what vanishes. Raises OSError."""
+        """Yields the path and `lstat` result of each file and directory below the root, parents first.
+
+        It skips entries that are deleted during the walk. Raises OSError."""
         waiting = [b""]
         while waiting:
             parent = waiting.pop()
@@ -105,7 +107,7 @@ def join(parent: bytes, name: bytes) -> bytes:
 
 
 def is_path_inside_tree(path: bytes) -> bool:
-    """Whether a path from another node names something below the root of a tree."""
+    """Whether a path is relative, and has no zero byte and no empty, `.` or `..` component. It does not read the disk."""
     return not {b"", b".", b".."} & set(path.split(b"/")) and b"\0" not in path
 
 
@@ -165,7 +167,7 @@ def _load_part_of_list(descriptor: int, index: int, shares: int) -> _EntriesByDi
 
 
 def _find_changed_paths(root: str, known: _EntriesByDirectory) -> Iterator[bytes]:
-    """Yields the known paths that have changed or are gone.
+    """Yields each path in `known` whose file is gone or has another inode or ctime. Each path ends with a zero byte.
 
     Containers are frozen while this runs, so it does only one system call for each file."""
     with Tree(root) as tree:

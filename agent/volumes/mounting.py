@@ -32,23 +32,25 @@ log = logging.getLogger(__name__)
 def check_same_options(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: bool) -> None:
     """Raises FailedPrecondition if the existing volume has another driver or other options than the wanted one.
 
-    If `is_lenient`, other options only cause a warning, and the volume is used as it is, as in Docker."""
+    If `is_lenient`, it only logs a warning, as in Docker, unless `wanted` names a plugin that is not the volume's driver."""
     if not (found := differences(wanted, existing)):
         return
     problem = f"the volume {wanted.name} exists on this node with {found}"
     if is_lenient and plugin_of(wanted) in ("", plugin_of(existing)):
-        log.warning("%s, and is used as it is", problem)
+        log.warning("%s; it keeps its driver and options, and the requested ones are ignored", problem)
         return
     mounts_device = existing.options and not plugin_of(existing)
     effect = "keeps the files on the device that it mounts" if mounts_device else "deletes its files"
     raise FailedPrecondition(
-        f"{problem}; choose another name, or remove its services and containers, and then the volume "
+        f"{problem}; choose another name, or remove the services and containers that use it, and then the volume "
         f"(removing it {effect})"
     )
 
 
 async def mount_volume(spec: VolumeSpec, target: Path, image: Path | None) -> None:
-    """Mounts the volume unless it is mounted, and fills an empty one from the directory `image`. Raises FailedPrecondition."""
+    """Mounts the volume at `target`. If the volume is empty, copies the contents of the directory `image` into it.
+
+    It does nothing if `target` is mounted already. Raises FailedPrecondition if the mount fails."""
     options = dict(spec.options)
     if is_mounted(target):
         return
@@ -65,7 +67,7 @@ async def mount_volume(spec: VolumeSpec, target: Path, image: Path | None) -> No
 async def mount(options: Mapping[str, str], target: Path, timeout: float = MOUNT_TIMEOUT) -> None:
     """Mounts `device` with the file system `type` and the mount options `o` at `target`.
 
-    Raises FailedPrecondition with the reason. That never quotes the options, because they may contain a password."""
+    Raises FailedPrecondition if the mount fails. The message never quotes the options, because they may contain a password."""
     chosen = await resolve_server_address(options)
     table = linux.memfd_create("fstab")
     try:
@@ -79,7 +81,9 @@ async def mount(options: Mapping[str, str], target: Path, timeout: float = MOUNT
             pass_fds=[table],
         )
     except DeadlineExceeded as error:
-        raise FailedPrecondition(f"this took longer than {timeout:g} s; is its file server reachable?") from error
+        raise FailedPrecondition(
+            f"mounting took longer than {timeout:g} s; check that this node can reach the file server"
+        ) from error
     finally:
         os.close(table)
     if done.exit_code != 0:
@@ -97,7 +101,7 @@ def _escape_for_fstab(word: str) -> str:
 
 
 async def resolve_server_address(options: Mapping[str, str]) -> dict[str, str]:
-    """The options with the address of the file server instead of its name, because the kernel does not resolve names.
+    """Returns a copy of the options in which `addr=` is the file server's IP address, because the kernel resolves no names.
 
     The name is in `addr=`. For Windows shares it may also be in the device, `//HOST/SHARE`."""
     words = options.get("o", "").split(",")
@@ -119,7 +123,7 @@ async def _address_of(host: str) -> str:
     except OSError as error:
         raise FailedPrecondition(f"the file server {host!r} was not found: {error.strerror}") from error
     except UnicodeError as error:
-        raise FailedPrecondition(f"the file server {host!r} was not found: it is no valid host name") from error
+        raise FailedPrecondition(f"the file server {host!r} was not found: it is not a valid host name") from error
     return str(found[0][4][0])
 
 

@@ -1,7 +1,7 @@
 """Limits the size of a directory with a project quota. XFS and ext4 have them if they are mounted with `prjquota`.
 
-The kernel counts the files that carry a project's id, and new files inherit it from their directory. The id follows from the
-directory's inode, so nothing is stored, and a directory that replaces a volume is a new project.
+The kernel counts the files that carry a project's id, and new files inherit it from their directory. The id is computed from
+the directory's inode number, so the agent need not store it, and a directory that replaces a volume is a new project.
 """
 
 import ctypes
@@ -28,8 +28,8 @@ _FIRST_PROJECT = 1 << 30  # administrators choose small ids
 def limit_size(directory: Path, limit: int) -> int | None:
     """Limits the directory to `limit` bytes. A limit of 0 removes the quota.
 
-    Returns the bytes in use, or None if the file system has no project quotas. The first call for a directory visits
-    all its files."""
+    Returns the bytes in use, or None after any OSError, for example if the file system has no project quotas. The first
+    call that sets a limit for a directory visits all its files."""
     with suppress(OSError), _opened(directory) as root:
         project = _FIRST_PROJECT + os.fstat(root).st_ino % _FIRST_PROJECT
         _quotactl(root, _SET_QUOTA, project, _QUOTA.pack(-(-limit // 1024), *[0] * 7, _HAS_BLOCK_LIMITS))

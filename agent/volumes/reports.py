@@ -1,7 +1,8 @@
 """Sends the list of this node's volumes to its manager in advance, so that `volume ls` need not ask thousands of nodes.
 
-A change withdraws the report at once, and the manager asks the node until there is a new one. So a command sees what
-the command before it did. Only changes that other programs make on the disk stay unseen until the next scan.
+When a volume changes, the node withdraws its report at once. Until there is a new report, the manager asks the node for each
+listing, so `volume ls` always shows the effects of earlier commands. Only changes that other programs make on the disk stay
+unseen until the next scan.
 """
 
 import asyncio

@@ -2,8 +2,8 @@
 
 * The newest copy that is at least an hour old stays. If none is that old, the oldest stays. So whenever files are
   deleted, a copy from before stays for an hour.
-* The first copy that is at least an hour newer than that one stays too, and takes its place when it is an hour old. So
-  the old one is rarely more than two hours old.
+* The first copy that is at least an hour newer than this old copy stays too. When the newer copy is an hour old, it
+  replaces the old copy. So the old copy is rarely more than two hours old.
 * If a volume shrinks a lot, the copy from just before stays for an hour too. It has the latest writes before an
   `rm -rf`.
 

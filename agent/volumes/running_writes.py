@@ -27,11 +27,10 @@ type _OpenFile = tuple[Path, int, float]
 
 
 def await_writes(directory: Path, began_before: float, direct_since: float) -> frozenset[int]:
-    """Waits until the running writes to the file system of `directory` have completed, if they began before
-    `began_before`.
+    """Waits for the running writes to the file system of `directory` that began before the time `began_before`.
 
-    A write with O_DIRECT cannot be awaited. So it returns the inodes that are open with O_DIRECT and have changed after
-    `direct_since`. Blocks, and raises OSError."""
+    A write with O_DIRECT cannot be awaited. So it returns the inodes of the files that may still have such a write: they
+    are open with O_DIRECT, and their ctime is between `direct_since` and `began_before`. Blocks, and raises OSError."""
     direct = set()
     for link, inode, ctime in _SCANS.open_files(directory.stat().st_dev):
         with suppress(*_OUT_OF_REACH):
@@ -67,9 +66,9 @@ _SCANS = _OpenFileScanner()
 
 
 def _open_files(device: int) -> Iterator[_OpenFile]:
-    """The link in /proc, the inode and the ctime of each descriptor that can write to a regular file on a device.
+    """Yields the link in /proc, the inode and the ctime for each descriptor that can write to a regular file on `device`.
 
-    Unlike `stat`, `statx` can do without asking the file servers of other files, which may hang."""
+    It uses `statx`, which can answer from the kernel's cache. `stat` could hang on a file whose file server is down."""
     status = ctypes.create_string_buffer(_STATX.size)
     for link in _descriptor_links():
         if libc.statx(_AT_FDCWD, link, _AT_STATX_DONT_SYNC, _STATX_BASIC_STATS, status) == 0:
@@ -81,7 +80,7 @@ def _open_files(device: int) -> Iterator[_OpenFile]:
 
 
 def _descriptor_links() -> Iterator[bytes]:
-    """The links in /proc to the open files of all processes. They are no `Path`, because making thousands of those is slow."""
+    """The links in /proc to the open files of all processes, as bytes, because creating thousands of `Path` objects is slow."""
     for process in filter(bytes.isdigit, os.listdir(b"/proc")):  # noqa: PTH208
         directory = b"/proc/%b/fd/" % process
         with suppress(*_OUT_OF_REACH):

@@ -9,8 +9,8 @@ moved volume a *primary node*, which uses it. Other nodes may keep a *copy*.
 
 Each volume has a lock. Creating, removing, copying or replacing a volume takes it, and containers that need it wait.
 
-The node reports the volumes that it used last. So a service that is created again finds its data, even if this node is
-down.
+The node reports its most recently used volumes to the managers. So they know where the data of a re-created service is,
+even while this node is down.
 """
 
 import asyncio
@@ -178,11 +178,10 @@ class VolumeStore(VolumeInventory):
                 self.swarm.changed()
 
     def accept_options(self, task_id: str, wanted: types.VolumeSpec, at: float) -> None:
-        """Records that mounts with the options of `wanted` may use the existing volume, because a task has run with
-        them.
+        """Lets mounts with the driver options of `wanted` use the existing volume, although it was created with other options.
 
-        `at` is the time until which the task ran. Nothing is recorded if the task had another volume of this name.
-        Reads and writes files."""
+        The task `task_id` has run with `wanted` until the time `at`. Nothing is recorded if that task used an earlier
+        volume of the same name. Reads and writes files."""
         existing = self._spec(wanted.name)
         if not differences(wanted, existing) or wanted.name not in self._names():
             return
@@ -263,7 +262,9 @@ class VolumeStore(VolumeInventory):
         return self.expected.missing(self._names())
 
     def lock_for_choosing_files(self, name: str) -> asyncio.Lock:
-        """The lock to hold while choosing which files become the volume: this node's copy, its own files, or none."""
+        """The lock to hold while deciding where the files of the volume `name` come from, and while putting them in place.
+
+        For example, they may come from this node's copy. This is not the lock that `locked` and `lock_unused` take."""
         return self._lock(f".{name}")
 
     def subpaths(self, container_id: str) -> Path:
@@ -421,8 +422,8 @@ class VolumeStore(VolumeInventory):
     def check_replaceable(self, name: str) -> None:
         """Checks that the volume's files could be replaced once its tasks have stopped. Reads files.
 
-        Raises InUse if a standalone container uses it, and FailedPrecondition if a plugin or a mounted device stores
-        its files."""
+        Raises InUse if a standalone container uses the volume, and FailedPrecondition if a plugin or a mounted device
+        stores its files."""
         self._check_no_standalone_users(name, self.users(name))
         self._check_stored_locally(name)
 
@@ -522,7 +523,9 @@ class VolumeStore(VolumeInventory):
         return self._locks.setdefault(name, asyncio.Lock())
 
     def _mark_as_expected(self, name: str) -> None:
-        """Records that a named volume with data must exist on this node, so that its loss is noticed."""
+        """Records that the volume must exist on this node, so that its loss is noticed.
+
+        It does nothing for anonymous volumes, caches, and volumes with driver options or a plugin."""
         if is_named_volume(name) and binds(self._spec(name)):
             self.expected.add(name)
 
@@ -530,9 +533,9 @@ class VolumeStore(VolumeInventory):
         return (is_named_volume(name) and binds(self._spec(name))) or self.history.read(name) is not None
 
     def _check_same_options(self, wanted: types.VolumeSpec) -> None:
-        """Raises FailedPrecondition if the existing volume differs from the wanted one.
+        """Raises FailedPrecondition if the existing volume has another driver or other driver options than `wanted`.
 
-        Other driver options cause only a warning on a host in no swarm, as in Docker, or if a task has run with them before."""
+        Other options cause only a warning if this host is in no swarm, as in Docker, or if a task has already run with them."""
         existing = self._spec(wanted.name)
         check_same_options(wanted, existing, is_lenient=not self.swarm.node_id or self._accepted.has(wanted, existing))
 
@@ -548,16 +551,17 @@ class VolumeStore(VolumeInventory):
             if declared.home.conflict or (about is not None and is_left_behind(about) and exists(self.path(name))):
                 raise FailedPrecondition(
                     f"this node's files of the volume {name} are outdated, because another node or a backup has newer ones; "
-                    "mount it read-only, or see `swarmctl status` and `swarmctl volume ls`"
+                    "mount the volume read-only, or find the newer files with `swarmctl status` and `swarmctl volume ls`"
                 )
         if not self.is_single_writer(name, spec):
             return
         for user in self.users(name):
             is_writing = name in self.written_by(user) if self.is_standalone(user) else is_standalone
             if is_writing and user != container_id:
+                kind = "container" if self.is_standalone(user) else "task"
                 raise InUse(
-                    f"the volume {name} allows a single writer, and {'container' if self.is_standalone(user) else 'task'} "
-                    f"{user[:12]} uses it; stop that first, or mount the volume read-only"
+                    f"the volume {name} allows a single writer, and {kind} {user[:12]} uses it; "
+                    f"stop that {kind} first, or mount the volume read-only"
                 )
 
     async def _remove_from_plugin(self, name: str, *, force: bool = False) -> None:

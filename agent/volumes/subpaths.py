@@ -43,7 +43,9 @@ def pinned_subpaths(mounts: Mounts, volumes: Path, places: Path) -> Iterator[tup
 
 
 def create_subpath(volume: Path, subpath: str) -> None:
-    """Creates the missing directories with the volume's owner and mode. If that fails, `pinned_subpaths` reports it."""
+    """Creates the missing directories of `subpath`, with the owner and mode of the volume's root directory.
+
+    It ignores errors, because `pinned_subpaths` reports a missing subpath later."""
     with suppress(OSError), ExitStack() as opened:
         descriptor = os.open(volume, os.O_DIRECTORY)
         opened.callback(os.close, descriptor)
@@ -89,8 +91,8 @@ def has_nothing_at(volume: Path, subpath: str) -> bool:
 def fill_subpath(image: Path, target: Path, owner: tuple[int, int] | None) -> None:
     """Copies the files, directories and links of `image` into `target`. Raises OSError, FailedPrecondition.
 
-    If `owner` is given, it owns all copies. Otherwise they keep their owners. `target` gets the mode of `image`, and
-    the same owner as the copies would, but only if it still has root's default owner and mode."""
+    The copies belong to `owner`, or keep their owners if `owner` is None. If `target` still belongs to root and has the
+    mode 0755, it gets the mode of `image`, and `owner` or else the owner of `image`."""
     import tarfile  # few nodes need it
 
     from swarm.host.unpacking import EXACT, Unpacker
@@ -135,12 +137,18 @@ def _pin_subpath(source: Path, volumes: Path, place: Path) -> Path:
     try:
         descriptor = open_beneath(volumes / name, subpath)
     except OSError as error:
-        reason = "a link leads out of the volume" if error.errno == errno.EXDEV else str(error.strerror).lower()
+        reason = (
+            "a symbolic link in that path leads out of the volume"
+            if error.errno == errno.EXDEV
+            else str(error.strerror).lower()
+        )
         raise NotFound(f"{missing}: {reason}") from error
     try:
         mode = os.fstat(descriptor).st_mode
         if not (stat.S_ISDIR(mode) or stat.S_ISREG(mode)):
-            raise NotFound(f"{missing}: it is a special file")
+            raise NotFound(
+                f"{missing}: it is a socket, pipe or device, and only a directory or a regular file can be mounted"
+            )
         place.parent.mkdir(parents=True, exist_ok=True)
         (place.mkdir if stat.S_ISDIR(mode) else place.touch)()
         bind(Path(f"/proc/self/fd/{descriptor}"), place)

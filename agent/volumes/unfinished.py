@@ -1,9 +1,9 @@
 """Lets rsync resume with the files that an interrupted run has left in the copy of a volume that this node is receiving.
 
-Two kinds of files may be wrong: the one that rsync was writing, and after a power cut all that had arrived. They get
-the mtime UNVERIFIED, so rsync never skips them. rsync writes each again, and reuses only the blocks whose checksums
-match the sender's. If a file still has that mtime after a successful run, the sender no longer has it, and it is
-removed.
+The file that rsync was writing may be incomplete. After a power cut, any file that the run had received may be damaged.
+Such files get the mtime UNVERIFIED, so rsync never skips them. rsync writes each again, and reuses only the blocks whose
+checksums match the sender's. A file that still has that mtime after a successful run no longer exists on the sender, and
+is removed.
 """
 
 import asyncio
@@ -89,7 +89,8 @@ def remove_unverified(incoming: Path) -> None:
 def _partial_files(incoming: Path) -> Iterator[tuple[Path, Path]]:
     """Yields each partial file of rsync with its final name.
 
-    A file of the volume may only look like a partial file. Then rsync sends both files again, which does no harm."""
+    It may mistake a user's file for a partial file. That does no harm, because rsync then sends the files of both names
+    again."""
     for path, status in _walk_files(incoming):
         is_private = stat.S_ISREG(status.st_mode) and status.st_nlink == 1 and not status.st_mode & 0o077
         if is_private and status.st_size >= MIN_BYTES and (name := _TEMPORARY.fullmatch(path.name)):

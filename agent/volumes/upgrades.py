@@ -3,8 +3,8 @@
 A node takes them before a service gets another version, or before a stack gets a one-way release, whose changes to the
 data the earlier release cannot read. A volume snapshot is an ordinary volume, `NAME.before-TIME`. A database is stopped
 for its snapshot. Any other service, here called an *application*, may keep serving. A restore copies the snapshot and
-never changes it, so a power cut at any step leaves it whole. Its label has a *fingerprint*, a digest of the names and
-times of its files. If a user has written to it, the fingerprint no longer matches, and it is never pruned.
+never changes it, so a power cut at any step leaves the snapshot whole. A snapshot's label holds a *fingerprint*, a digest of
+the names and times of its files. A snapshot that a user has written to no longer matches its fingerprint, and is never pruned.
 """
 
 import hashlib
@@ -61,9 +61,10 @@ def _fingerprint_of_records(records: Iterable[bytes]) -> str:
 
 
 async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quiesce: Quiesce, clock: Clock) -> None:
-    """Takes snapshots of several volumes at one instant. `snapshots` maps each volume to the name of its snapshot.
+    """Takes snapshots of a database's volumes at one instant. `snapshots` maps each volume to the name of its snapshot.
 
-    It copies most files before it enters `quiesce`, which stops all writers. Raises OSError, SwarmError."""
+    It first prunes the oldest snapshots. It copies most files before it enters `quiesce`, which stops all writers. Raises
+    OSError, SwarmError."""
     for name in snapshots:
         await _prune_snapshots(store, name, SNAPSHOT)
     async with _copy_to_scratch(store, snapshots, quiesce, clock) as contents:
@@ -76,8 +77,8 @@ async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quies
 async def reasons_to_skip_snapshots(store: VolumeStore, names: Collection[str], *, is_bounded: bool) -> dict[str, str]:
     """Finds the volumes whose snapshot would take too much space or time. Returns the reason for each, by volume name.
 
-    Small volumes have priority, and volumes with reflinks always get a snapshot. The others must fit on the disk twice.
-    If `is_bounded`, they must also be smaller than MAX_COPIED together."""
+    A volume on a file system with reflinks is never skipped. The others get a snapshot, smallest first, as long as the disk
+    has room for twice their total size and, if `is_bounded`, that total is below MAX_COPIED."""
     sizes = {}
     for name in names:
         if not has_reflinks(store.local_directory(name), store.path(name).parent):
@@ -92,7 +93,9 @@ async def reasons_to_skip_snapshots(store: VolumeStore, names: Collection[str], 
         try:
             await make_room(store.path(name), 2 * total)  # the new version needs room too
         except ResourceExhausted:
-            found[name] = "the disk has too little room"
+            found[name] = (
+                "the disk has too little room for a copy of the volume; free some space before the next update"
+            )
     return found
 
 
@@ -147,7 +150,8 @@ async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Ca
         async with store.locked(snapshots):
             if not are_as_kept or not is_alone():
                 raise InUse(
-                    "another container has used the volumes or their snapshots, so a restore could lose its writes"
+                    "the volumes were not restored from their snapshots, because another container has used the volumes "
+                    "or changed the snapshots, and its writes could be lost"
                 )
             await store.change_on_disk(swap_in_snapshots)
 

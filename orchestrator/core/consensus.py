@@ -108,7 +108,7 @@ class Consensus(Protocol):
         """Makes the next read of the store linearizable, and returns the applied index.
 
         Confirms leadership with a majority, and waits until all entries committed before the call are applied here.
-        Raises Unavailable.
+        Raises Unavailable if this member does not lead, or if no majority confirms its leadership within `timeout` seconds.
         """
         ...
 
@@ -117,8 +117,8 @@ class Consensus(Protocol):
     def check_leader(self) -> None:
         """Checks at once whether the leader is still alive. If it is not, the members elect another.
 
-        An idle swarm pauses its Raft heartbeats, and would otherwise notice the loss later than a busy one. Call this
-        before waiting for the leader, and if another manager has fallen silent.
+        An idle swarm pauses its Raft heartbeats, and would otherwise notice a dead leader later than a busy swarm. Call this
+        before waiting for the leader, and whenever another manager stops responding.
         """
         ...
 
@@ -139,7 +139,8 @@ class Consensus(Protocol):
     async def add_member(self, member: Member, *, timeout: float) -> None:
         """Adds a member, or changes its address. Works on the leader only. Returns when the member is a voter.
 
-        Raises Unavailable, or FailedPrecondition if another change is under way or the quorum would be lost.
+        Raises Unavailable if this member does not lead. Raises FailedPrecondition if another membership change is under way,
+        or if the quorum would be lost.
         """
         ...
 

@@ -1,6 +1,6 @@
-"""What the manager builds on its core. These packages read and write the store, and the core knows nothing of them.
+"""The manager's features on top of `orchestrator.core`. They read and write the store, and the core does not import them.
 
-A package may import only those below it.
+A package in this list may import only the packages listed after it.
 
     delivery/         takes a change of a stack to production: Git, requests, rehearsals, releases
     notifications/    sends problems to a webhook

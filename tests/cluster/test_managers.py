@@ -331,4 +331,4 @@ def test_a_leader_that_is_stopped_as_planned_hands_over_before(lab: TestLab) -> 
     lab.swarmctl("network", "create", "-d", "overlay", "goes-on", node=others[0].name)
     said = "".join(log.read_text()[before[name] :] for name, log in logs.items())
     assert "this manager leads term" in said
-    assert "asking for votes" not in said, "nobody had to notice that the leader was gone"
+    assert "trying to start an election" not in said, "nobody had to notice that the leader was gone"

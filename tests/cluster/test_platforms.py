@@ -21,7 +21,7 @@ def test_tasks_only_go_to_nodes_that_can_run_their_image(lab: TestLab) -> None:
     assert [(each["OS"], each["Architecture"]) for each in platforms] == [("linux", here), ("linux", "sparc")]
 
     lab.swarmctl("service", "update", "--detach", "--image", "web:foreign", "web")
-    reason = f"{len(lab.layout.hosts)} nodes have another platform (linux/{here}; the image has linux/sparc)"
+    reason = f"{len(lab.layout.hosts)} nodes have an unsupported platform (linux/{here}; the image has linux/sparc)"
     eventually(lambda: any(reason in task.message for task in lab.tasks("web")))
     assert len(lab.running("web")) == 1, "the old task stays"
     lab.swarmctl("service", "rollback", "web")

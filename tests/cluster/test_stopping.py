@@ -24,7 +24,7 @@ SERVICES = {
     "published": ("--publish=8080:80",),
     "direct": ("--publish=mode=host,published=8081,target=80",),
 }
-SHOWN = "its stop signal waits up to 600 s for connections in use"
+SHOWN = "waiting up to 600 s for active connections to finish before it stops"
 
 
 def create(lab: TestLab, name: str, role: str, *arguments: str) -> None:

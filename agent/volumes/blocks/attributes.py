@@ -1,4 +1,4 @@
-"""The owner, mode, times and extended attributes of a file. The latter include ACLs. The functions raise OSError."""
+"""Reads and writes a file's owner, mode, times and extended attributes (which include ACLs). The functions raise OSError."""
 
 import errno
 import os

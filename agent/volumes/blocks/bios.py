@@ -1,9 +1,9 @@
-"""Works out the writes to a device of the device mapper (LVM, LUKS) or of md (software RAID), from its trace events. Pure.
+"""Derives from trace events which sectors of a device-mapper (LVM, LUKS) or md (software RAID) device are written. Pure.
 
-These devices have no request queue, whose events could be traced. They pass each write, a bio, on to other devices. Two
-events report a bio:
+These devices have no request queue, so the kernel emits no request events for them. They pass each write, a bio, on to other
+devices. Two events report a bio:
 
-* `block_bio_queue` has all its sectors, but the data arrives later. So a write is *running* until it has completed.
+* `block_bio_queue` lists all sectors of the bio before its data is written. The write is *running* until it completes.
 * `block_bio_complete` comes when all data has arrived. If the device has split the bio, the event has only the last part.
   So the two events are matched by their end. md has further events for the other parts, and the device mapper has none.
 
@@ -41,7 +41,8 @@ class RunningWriteTracker:
     def record_events(self, queued: Ranges, completed: Ranges) -> Ranges:
         """Records the queued and completed writes of one read of the trace.
 
-        Returns the sectors that these writes may have changed, unsorted. Raises OSError."""
+        Returns the sectors that these writes may have changed, unsorted. Raises OSError if more than MAX_RUNNING writes are
+        still running."""
         written = list(queued)
         for start, end in queued:
             insort(self._starts.setdefault(end, []), start)

@@ -1,13 +1,13 @@
 """Finds the blocks of a file that have changed, without reading the file.
 
-After a flush, a file's content follows from its extents and from the sectors that they name. So a block is unchanged if
-it lies in the same sectors as before, and the kernel's trace of the disk's writes (`trace`) has no write to them. It
-does not matter which inode has the block.
+After a flush, all data of a file is in the disk sectors that its extents point to. So a block is unchanged if it lies in
+the same sectors as before, and the kernel's trace of the disk's writes (`trace`) has no write to them. It does not matter
+which inode has the block.
 
-A remap, such as a reflink into the file, can take blocks away and bring them back. A reader may have seen other contents in
-between. So after a remap, this module reports all blocks of the file as changed.
+A *remap* is a call that gives a file other blocks without a write, such as a reflink into the file. A second remap can restore
+the old blocks after a reader has seen the others. So after a remap, this module reports all blocks of the file as changed.
 
-Nothing is stored. If anything is in doubt, the answer is "unknown", and the caller reads the whole file.
+All state is in memory. If a write may have been missed, `take_changes` returns None, and the caller reads the whole file.
 """
 
 import atexit
@@ -47,7 +47,7 @@ _refused: dict[tuple[int, int], tuple[float, str]] = {}  # until when, and why
 
 @dataclass(frozen=True)
 class BlockChanges:
-    """The byte ranges of a file that have changed, and those that have data."""
+    """A file's size, its changed byte ranges, and its byte ranges that are not holes."""
 
     changed: Ranges  # to read after `take_changes`; the last range may end after the file
     data: Ranges  # all but the holes
@@ -134,7 +134,8 @@ def track_changed_blocks(directory: Path) -> ChangedBlockTracker | None:
             except OSError as error:
                 if str(error) != why_writes_are_not_traced(directory):
                     log.info(
-                        "copies of volumes read large files whole, because the writes to the disk of %s cannot be traced: %s",
+                        "volume replication will read large files in full instead of only their changed blocks, "
+                        "because the writes to the disk of %s cannot be traced: %s",
                         directory,
                         error,
                     )
@@ -195,7 +196,9 @@ class _TracedDisk:
             self.recent += () if self.is_closed else self._trace.read()
         except OSError as error:
             log.warning(
-                "the trace of disk writes failed, so the next copies of volumes read their large files whole: %s", error
+                "the kernel's trace of disk writes failed, so the next replication of each volume will read its large "
+                "files in full instead of only their changed blocks: %s",
+                error,
             )
             self.close()
         for file in self.files if self._trace.remapped else ():
@@ -241,8 +244,8 @@ def _flush_and_map_extents(file: int, size: int) -> tuple[Ranges, dict[int, Rang
     """Flushes a file, and reads its extents. Returns two things:
 
     * The byte ranges of the file that are not holes.
-    * The byte ranges of the disk that hold its whole blocks, if their position is fixed. The key is the position on the
-      disk minus that in the file."""
+    * The byte ranges of the disk that hold the file's data, grouped by their offset on the disk minus their offset in the
+      file. They omit a partial last block, and extents without a plain disk address, such as inline or delayed ones."""
     data, whole = [], size - size % BLOCK
     places: dict[int, Ranges] = {}
     for start, on_disk, length, flags in _read_extents(file):

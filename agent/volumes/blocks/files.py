@@ -28,8 +28,8 @@ def write_parts(file: int, parts: Iterable[tuple[int, bytes]], before_write: Cal
     """Writes the parts at their offsets. `before_write` is called with the size of each part, and may raise to stop the
     writing.
 
-    It regularly flushes the file and drops it from the page cache. So the page cache and most of the disk's I/O queue
-    stay free for the containers."""
+    After every FLUSHED_BYTES, the file is flushed and dropped from the page cache. So the page cache and most of the disk's
+    I/O queue stay free for the containers."""
     unflushed = 0
     for offset, data in parts:
         before_write(len(data))

@@ -114,7 +114,8 @@ class BlockPatches:
         patched, and must be copied whole.
 
         `check` is called with the size of each part of the patch before it is stored, and may raise to stop the work.
-        `settled` says for which files an unchanged ctime proves that they are unchanged. Blocks, and raises OSError."""
+        A file in `settled` has no write in progress, so the next call reads none of its blocks unless its ctime has changed.
+        Blocks, and raises OSError."""
         known = self._baseline.files.pop(path, None)  # so an error cannot lose changes
         if known is None or not stat.S_ISREG(status.st_mode) or status.st_nlink != 1:
             return False
@@ -158,7 +159,7 @@ class BlockPatches:
         return sum(len(self._parts[path]) + 1 for path, end in self._ends.items() if end.HasField("attributes"))
 
     def __iter__(self) -> Iterator[FilePatch]:
-        """The messages of the complete patches, file by file."""
+        """Yields the `FilePatch` messages of each file for which `finish_patch` was called, file by file."""
         for path, end in self._ends.items():
             if end.HasField("attributes"):
                 for offset, size in self._parts[path]:

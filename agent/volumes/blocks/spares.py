@@ -4,8 +4,8 @@ complete copy.
 The *incoming* copy is the one being received. It shares its files with the last complete copy through hard links, so
 they cannot be patched in place. Instead, the directory `spares` has a hard link to each recent version of a patched
 file. A version with no other link is *free*: it belongs to no copy any more. A free version first gets the blocks that
-it has missed, and then the patch. It then replaces the file in the incoming copy. So each block is written twice. If no
-version is free, the file is copied whole.
+it has missed, and then the patch. It then replaces the file in the incoming copy. So each changed block is written twice:
+once by its patch, and later into the version that missed it. If no version is free, the file is copied whole.
 
 The list of missed blocks is kept in memory only. So the spares are removed after a restart.
 """
@@ -74,8 +74,9 @@ class SpareFiles:
         self._work.unlink(missing_ok=True)
 
     def apply_patches(self, tree: Path, messages: Iterator[FilePatch], check: Callable[[int], None]) -> None:
-        """Patches the files below `tree`. `check` gets the size of each write. Raises Conflict if a file is missing, or
-        has the wrong checksum after its patch."""
+        """Patches the files below `tree`. Raises Conflict if a file is missing, or has the wrong checksum after its patch.
+
+        `check` is called with the size of each write before it is made, and may raise to stop the patching."""
         for first in messages:
             if not is_path_inside_tree(first.path):
                 raise InvalidArgument(f"{first.path[:80]!r} is not a path inside a volume")
@@ -121,7 +122,7 @@ class SpareFiles:
         self._versions[path] = [self._link_as_spare(name, directory), *versions]
 
     def _link_as_spare(self, name: bytes, directory: int) -> _SpareFile:
-        """Adds a hard link to the file to the directory of spares. Returns that spare version."""
+        """Keeps the file `name` as a spare version, by hard-linking it into the directory of spares. Returns that version."""
         self._directory.mkdir(exist_ok=True, mode=0o700)
         os.link(name, link := self._directory / secrets.token_hex(8), src_dir_fd=directory, follow_symlinks=False)
         return _SpareFile(link, link.stat().st_ino)

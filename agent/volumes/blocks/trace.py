@@ -4,8 +4,8 @@ It reads the trace event `block_rq_complete`, in a trace instance of its own. Ev
 LVM, LUKS and software RAID lack that event, so it reads two others for them (`bios`).
 It also reads the file system's events for a remap: a call that gives a file other blocks without a write, such as a reflink.
 
-A trace that has lost an event fails for good. Two things show a loss: the kernel's note in the trace, and the disk's own count
-of written sectors.
+A trace that has lost an event cannot be used again. A loss is detected when the kernel writes `LOST EVENTS` into the trace, or
+when the disk's own counter shows more written sectors than the trace does.
 
 A kernel with `lockdown=confidentiality` forbids the trace. Changed files are then read whole.
 """
@@ -181,7 +181,7 @@ def _check_file_system_is_traceable(name: str) -> None:
     if exists(ext4) and "data=journal" in ext4.read_text().split():
         raise OSError("the file system is mounted with data=journal")
     if not exists(ext4) and any(option.startswith("rtdev=") for each in read_mounts() for option in each.options):
-        raise OSError("XFS has a realtime device")
+        raise OSError("an XFS file system of this host has a realtime device (rtdev), on which writes cannot be traced")
 
 
 def _bio_tracker_for(disk: Path) -> RunningWriteTracker:
@@ -190,9 +190,9 @@ def _bio_tracker_for(disk: Path) -> RunningWriteTracker:
     if not exists(disk / "dm") and not exists(disk / "md"):
         raise OSError(f"{disk.name} is not a plain disk, LVM, LUKS or software RAID")
     if (disk / "queue/dax").read_text().strip() != "0":  # programs can write to it without a bio
-        raise OSError(f"{disk.name} is persistent memory")
+        raise OSError(f"{disk.name} is persistent memory, on which writes cannot be traced")
     if exists(disk / "md") and (level := (disk / "md/level").read_text().strip()) not in _RAID_LEVELS:
-        raise OSError(f"{disk.name} has the RAID level {level}")
+        raise OSError(f"{disk.name} has the RAID level {level}, on which writes cannot be traced")
     return RunningWriteTracker(reports_parts=exists(disk / "md"))
 
 

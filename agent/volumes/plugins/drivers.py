@@ -86,8 +86,8 @@ async def check_each_regularly(
 ) -> None:
     """Calls `check` for each of the `names` regularly, until cancelled.
 
-    A check that hangs or raises PluginDown does not affect the others. If the caller notifies `added` of each new name,
-    the loop sleeps while there are no names."""
+    A check that hangs or raises PluginDown does not affect the others. If `added` is given, the loop sleeps while there are
+    no names, and the caller must call `added.beat()` after it adds a name."""
     busy: set[str] = set()
 
     async def once(name: str) -> None:

@@ -6,9 +6,9 @@ directory, where containers find it. Plugins refuse repeated calls, and forget v
 * The id of a mount is on disk before the plugin gets it, and stays until the plugin has answered its `Unmount`.
 * A mount that may be broken is never repaired. It is unmounted, and the next one has a new id.
 * Before each mount, the plugin is asked to create the volume unless it knows it.
-* A plugin that counts its mounts may skip the next one after a failed `Unmount`, and return the empty directory below.
-  So the node notes when a volume's mount is the root of a file system. Until the plugin has unmounted it without an
-  error, the node refuses a mount that is only a plain directory.
+* After a failed `Unmount`, a plugin that counts its mounts may believe that the volume is still mounted, and answer the next
+  `Mount` with an empty directory. So the node writes a marker file when a volume's mount is the root of a file system, and
+  removes it after a clean `Unmount`. While the marker exists, the node refuses a mount that is only a plain directory.
 
 A container cannot get a new mount while it runs. So if a mount dies, its containers are killed, and their restart
 policies apply.
@@ -83,7 +83,7 @@ class PluginVolumes:
     async def remove(self, spec: VolumeSpec, *, force: bool = False) -> None:
         """Removes the volume from its plugin. No container may have it mounted.
 
-        With `force`, the node forgets the volume even if the plugin fails or refuses."""
+        With `force`, the node deletes its own records of the volume's mount even if the plugin is down or refuses."""
         async with self._lock(spec.name):
             try:
                 await self._unmount(spec.name)
@@ -139,7 +139,9 @@ class PluginVolumes:
         return f"the volume {min(lost)} was disconnected from its plugin" if lost else ""
 
     async def run(self) -> None:
-        """Regularly unmounts the volumes whose mount is broken or unused, until cancelled."""
+        """Regularly unmounts the volumes whose mount is broken or unused, until cancelled.
+
+        It first kills the containers that use a broken mount."""
         await check_each_regularly(lambda: self._mounts, self._unmount_if_broken_or_unused, self._added)
 
     async def _unmount_if_broken_or_unused(self, name: str) -> None:
@@ -192,7 +194,9 @@ class PluginVolumes:
         try:
             await plugin.call("VolumeDriver.Unmount", CALL_TIMEOUT, Name=name, ID=known.id)
         except PluginRefused as error:  # usual after a crash
-            log.warning("the volume %s is unmounted on the host, but perhaps not in its plugin: %s", name, error)
+            log.warning(
+                "the volume %s was unmounted on this node, but its plugin may still have it mounted: %s", name, error
+            )
             is_clean = False
         # Not earlier: JuiceFS must unmount it itself, and rclone 1.73 hangs at its start if it can restore a mount.
         if known.source and await is_dead_mount(Path(known.source)):
@@ -226,8 +230,8 @@ class PluginVolumes:
 
 
 async def _has_volume(plugin: Endpoint, name: str) -> bool:
-    """Whether the plugin has the volume. Any refusal counts as no, because the protocol has no special error for an
-    unknown volume."""
+    """Whether the plugin has the volume. Returns False if the plugin answers with any error, because the protocol has no
+    special error for an unknown volume."""
     try:
         return bool((await plugin.call("VolumeDriver.Get", CALL_TIMEOUT, Name=name)).get("volume"))
     except PluginRefused:

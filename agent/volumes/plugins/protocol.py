@@ -26,7 +26,7 @@ _PEER = struct.Struct("3i")  # struct ucred
 
 
 class PluginError(FailedPrecondition):
-    """A volume plugin has failed. `problem` completes a sentence that begins with the plugin."""
+    """A volume plugin has failed. `problem` is the part of the message after "the volume plugin NAME"."""
 
     def __init__(self, plugin: str, problem: str) -> None:
         super().__init__(f"the volume plugin {plugin} {problem}")
@@ -34,11 +34,11 @@ class PluginError(FailedPrecondition):
 
 
 class PluginDown(PluginError):
-    """The plugin is missing or gave no usable response. A call may still take effect."""
+    """The plugin is missing or gave no usable response. It may have carried out the call nevertheless."""
 
 
 class PluginRefused(PluginError):
-    """The plugin answered with an error."""
+    """The plugin answered with an error, or returned a mount point that cannot be used."""
 
 
 @dataclass(frozen=True)
@@ -92,7 +92,9 @@ class Endpoint:
         path = Path(str(mountpoint))
         if self._is_private_mount(path):
             raise PluginRefused(
-                self.name, "mounts volumes in a private mount namespace; share its mounts with the host"
+                self.name,
+                "mounts volumes in a private mount namespace, so containers cannot see them; "
+                "run it in the host's mount namespace, or with shared mount propagation",
             )
         for inner in sorted(self.directories, reverse=True):
             if path.is_relative_to(inner) and ".." not in path.parts and str(path).isprintable():
@@ -100,9 +102,9 @@ class Endpoint:
         raise PluginRefused(self.name, f"returned the mount point {str(mountpoint)[:80]!r}, which the host cannot see")
 
     def _is_private_mount(self, path: Path) -> bool:
-        """Whether the plugin's mount at this path is private to the plugin.
+        """Whether the plugin's mount at this path exists only in the plugin's mount namespace.
 
-        The host would then see only the empty directory below the mount. False if that cannot be known."""
+        The host would then see an empty directory. Returns False if the plugin's process cannot be found or inspected."""
         if self.address.startswith("unix://"):
             with suppress(OSError), socket.socket(socket.AF_UNIX) as connection:
                 connection.setblocking(False)
@@ -125,9 +127,9 @@ class Endpoint:
 
 
 def parse_object(text: bytes) -> dict[str, Any] | None:
-    """A JSON object with its keys in lower case, because Go ignores their case.
+    """Parses a JSON object and converts its keys to lower case, because Docker ignores their case.
 
-    Empty if `text` is another JSON value, and None if it is not JSON."""
+    Returns an empty dict if `text` is JSON but not an object, and None if it is not JSON."""
     try:
         found = json.loads(text, object_hook=lambda each: {key.lower(): value for key, value in each.items()})
     except ValueError, RecursionError:

@@ -37,10 +37,12 @@ class VolumeBackups:
     async def make(self, repositories: Sequence[BackupRepository], frozen: Frozen, label: BackupSet) -> list[Result]:
         """Backs up the volumes as they are at one instant, and returns a result for each.
 
-        `frozen` pauses the containers. `label` describes the backup set (backups of several volumes from one instant)
-        to which these belong, and is empty if there is none. It is read only after the freeze, so the caller may fill
-        it in until then. Raises SwarmError if the local snapshot of the files fails. Other errors concern one volume,
-        and are in its result."""
+        It then removes old backups from each repository whose backup succeeded, unless the repository is damaged.
+
+        `frozen` pauses the containers. If the backups belong to a backup set (backups of several volumes from one instant),
+        `label` describes that set; otherwise it is empty. The caller may fill in `label` until the containers resume.
+
+        Raises SwarmError if the local snapshot of the files fails. Other errors concern one volume, and are in its result."""
         results = {each.volume: Result(volume=each.volume) for each in repositories}
         ready: dict[str, tuple[Restic, VolumeMetadata]] = {}
         for each in repositories:
@@ -62,7 +64,7 @@ class VolumeBackups:
         return list(results.values())
 
     async def _prepare_backup(self, name: str, restic: Restic) -> VolumeMetadata:
-        """Prepares the repository, and returns the volume's version for the new backup.
+        """Prepares the repository, and returns the metadata for the new backup, which says which writes the volume has.
 
         Raises Conflict if the latest backup has writes that the volume lacks."""
         await restic.prepare()

@@ -16,7 +16,8 @@ version in step 2, and its torn copy is never used.
 Copies are reflinks if the file system has them (XFS, btrfs). Those share their blocks with the source.
 
 The files of a database never settle. Step 1 copies large ones anyway, and step 2 copies only their changed blocks (`blocks`).
-If those are not known, it compares each file with its copy. The last pass of step 1 shows how long step 2 will take.
+If the changed blocks are not known, step 2 compares each file with its copy. Step 1 runs up to MAX_PASSES times, and the
+duration of its last run predicts that of step 2.
 
 The changed files are sent only after the thaw, because rsync takes many times longer for each file than `stat`.
 """
@@ -75,12 +76,14 @@ async def sync_running_writes(source: Path, clock: Clock, limits: Limits) -> Set
 
 
 async def freeze_too_long_error(source: Path, limits: Limits, expected: float, cause: str = "") -> DeadlineExceeded:
-    """Builds the error for refusing to freeze containers, because the freeze would take `expected` seconds."""
+    """Returns the error that says that freezing the containers would take `expected` seconds, which exceeds the limit.
+
+    `cause` is the reason and the advice for the user. If it is empty, this function chooses them."""
     kind = (await run(["findmnt", "--noheadings", "--output=FSTYPE", "--target", source], check=False)).text.split()
     if not cause and (reason := why_writes_are_not_traced(source)) and not has_reflinks(source, source.parent):
         cause = (
-            f"its large files are compared whole, because {reason}; put {source.parent} on XFS or btrfs, or on ext4 "
-            "on a plain disk, LVM, LUKS or software RAID"
+            f"its large files must be read in full to find their changes, because {reason}; "
+            f"put {source.parent} on XFS or btrfs, or on ext4 on a plain disk, LVM, LUKS or software RAID"
         )
     return DeadlineExceeded(
         f"the containers of the volume {source.name} (on {''.join(kind[-1:])}) would be frozen for about {expected:.0f} s, "
@@ -126,8 +129,8 @@ class Capture:
     """Makes a point-in-time copy of `source` in a scratch directory, in three steps.
 
     Call `prepare` while the containers run, `copy_last_changes` while they are frozen, and `build` afterwards. Unless
-    it is `whole`, the copy has only the files that differ from the file list `listing`. Files whose changed blocks go
-    into `patches` are left out.
+    `whole` is true, the copy has only the files that have changed since the file list `listing` was written. If only a file's
+    changed blocks are collected, in `patches`, the copy leaves that file out.
 
     The steps raise ResourceExhausted if the disk is full, or another SwarmError."""
 
@@ -158,7 +161,9 @@ class Capture:
             await asyncio.to_thread(self._thread.shutdown)  # the thread must not write while the files are removed
 
     async def prepare(self, unsent: Iterable[bytes] = ()) -> None:
-        """Copies most files while the containers still run. Raises DeadlineExceeded if the rest needs too long a freeze.
+        """Copies most files while the containers still run.
+
+        Raises DeadlineExceeded if copying the remaining files would freeze the containers for longer than `limits.max_frozen`.
 
         The files in `unsent` are captured even if they have not changed since the file list."""
         async with self._translating_errors(SYNC_TIMEOUT):
@@ -216,7 +221,8 @@ class Capture:
             if deadline.expired():
                 raise DeadlineExceeded(
                     f"the volume {name} changes too fast or has too many files: "
-                    f"copying its last changes took longer than {timeout:g} s"
+                    f"copying its last changes took longer than {timeout:g} s; "
+                    "give it a faster disk, or split it into several volumes"
                 ) from error
             raise disk_error(
                 error, self._source, InternalError(f"the volume {name} cannot be copied: {error}")

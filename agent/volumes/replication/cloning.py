@@ -35,8 +35,8 @@ async def clone(
 ) -> AsyncGenerator[CloneVolumesResponse]:
     """Creates the requested volumes from other volumes or from backups. Yields the progress, and then the result.
 
-    No volume appears before all are complete. A second call replaces what the first one made. If `keep` is given, it
-    gets each copy and stores it as a volume snapshot for a rollback, and no clone is made. Raises SwarmError."""
+    No volume appears before all are complete. A repeated call replaces the volumes that the first call created. If `keep` is
+    given, it is called to store each copy as a volume snapshot for a rollback, instead of as a clone. Raises SwarmError."""
     response = CloneVolumesResponse()
     async with AsyncExitStack() as stack:
         places = {each.name: await stack.enter_async_context(store.scratch()) for each in request.volumes}
@@ -91,7 +91,9 @@ async def _restore_backups(request: CloneVolumesRequest, places: Mapping[str, Pa
 async def _install_volumes_or_snapshots(
     store: VolumeStore, request: CloneVolumesRequest, places: Mapping[str, Path], keep: KeepAsSnapshot | None
 ) -> int:
-    """Turns the filled directories `places` into volumes, or with `keep` into volume snapshots. Returns their bytes."""
+    """Turns the filled directories `places` into volumes, or with `keep` into volume snapshots.
+
+    Returns their total size in bytes."""
     size = 0
     for each in request.volumes:
         content = places[each.name] / CONTENT
@@ -110,7 +112,7 @@ async def _make_room(place: Path, needed: int) -> None:
     try:
         await make_room(place, needed)
     except ResourceExhausted as error:
-        raise ResourceExhausted(f"the copy needs {needed / 1e6:,.0f} MB, and {error}") from None
+        raise ResourceExhausted(f"copying the volumes needs {needed / 1e6:,.0f} MB, but {error}") from None
 
 
 async def _capture_volumes(store: VolumeStore, places: Mapping[str, Path], frozen: Frozen, clock: Clock) -> float:
@@ -143,12 +145,17 @@ async def _restore_backup(repository: BackupRepository, backup_id: str, place: P
         raise FailedPrecondition(f"the volume {repository.volume} has no backup yet; wait for the first one")
     await within_room(place, restic.restore(backups[-1].id, place))
     if (place / CONTENT).is_symlink() or not is_dir(place / CONTENT):
-        raise FailedPrecondition(f"{backups[-1].id} is not a backup of the volume {repository.volume}; remove it")
+        raise FailedPrecondition(
+            f"the restic snapshot {backups[-1].id} is not a backup of the volume {repository.volume}; "
+            "remove that snapshot from the volume's backup repository"
+        )
     return backups[-1]
 
 
 async def _install_volume(store: VolumeStore, spec: VolumeSpec, content: Path) -> None:
-    """Makes the directory `content` the volume `spec.name`. It replaces an existing volume only if that has the same labels."""
+    """Makes the directory `content` the volume `spec.name`.
+
+    It replaces an existing volume of that name that has the same labels. Raises AlreadyExists if the labels differ."""
 
     def put_in_place() -> None:
         store.replace(spec.name, content, spec)

@@ -43,9 +43,11 @@ class Freezer:
 
     @asynccontextmanager
     async def frozen(self, users: Callable[[], Iterable[str]]) -> AsyncIterator[None]:
-        """Freezes the containers whose ids are in `users()` while the block runs. Those that a user paused stay paused.
+        """Freezes the containers whose ids `users()` returns, until the block ends. Containers that were already paused
+        stay paused.
 
-        Raises SwarmError, also at the end if a container started meanwhile."""
+        Raises SwarmError if a container cannot be paused or resumed. At the end of the block, it raises Unavailable if one
+        of the containers has started meanwhile."""
         async with self._lock, AsyncExitStack() as stack:
             await asyncio.sleep(self._admitted_until - asyncio.get_running_loop().time())
             for container_id in await asyncio.to_thread(users):
@@ -68,8 +70,8 @@ class Freezer:
 
     @asynccontextmanager
     async def between_copy_commands(self, users: Sequence[str], commands: types.VolumeCopies) -> AsyncIterator[None]:
-        """Runs the volume's `before` command in each running container of `users`, and its `after` command when the block
-        ends.
+        """Runs the volume's `before` command before the block, and its `after` command after it, in each running container
+        whose id is in `users`.
 
         These commands replace the freeze, so the containers keep running."""
         running = []
@@ -98,7 +100,7 @@ class Freezer:
         result = await self.runtime.exec(container_id, words, timeout=COMMAND_TIMEOUT)
         if result.exit_code != 0:
             output = result.output.decode(errors="replace").strip()[-200:]
-            failure = f"the command `{command}` exited with code {result.exit_code}"
+            failure = f"the volume's --before or --after command `{command}` exited with code {result.exit_code}"
             raise FailedPrecondition(f"{failure}: {output}" if output else failure)
 
     async def thaw_all(self) -> None:

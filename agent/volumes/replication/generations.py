@@ -44,7 +44,7 @@ async def put_chosen_files_into_use(store: VolumeStore, volume: types.Volume, no
     """Makes the volume's directory hold the contents that the managers chose: this node's copy, its own files, or none.
 
     The node `node_id` calls this before a container uses the volume. It can be interrupted at any point and repeated.
-    Raises SwarmError."""
+    Raises SwarmError if the volume belongs to another node, the chosen files are gone, or they cannot be put in place."""
     if not volume.home.node_id:
         return
     check_usable_on(volume, node_id)
@@ -96,9 +96,9 @@ async def _put_into_use(store: VolumeStore, volume: types.Volume, clock: Clock) 
 
 
 def _has_all_writes(copy: VolumeMetadata | None, own: VolumeMetadata | None) -> bool:
-    """Whether the copy certainly has all writes of this node's own volume of that name.
+    """Whether this node's copy (`copy`) certainly has all writes of the local volume that it replaces (`own`).
 
-    False if the managers never gave that volume a primary node, because its writes were then not recorded."""
+    False if the managers never gave the local volume a primary node, because its writes were then not recorded."""
     if copy is None or own is None or not (own.volume_id and own.version.branches):
         return False
     return volume_versions.contains(copy.version, own.version)
@@ -147,11 +147,10 @@ def mark_as_replaced(store: VolumeStore, volume: types.Volume, node_name: str) -
 
 
 def successor_of(own: VolumeMetadata, volume: types.Volume, node_name: str, epoch: int) -> types.Successor:
-    """Names the node and the decision (term) that have replaced this node's old files of the volume, whose metadata is
-    `own`.
+    """Returns the `successor` field for `own`, the metadata of this node's old files of the volume.
 
-    `node_name` is the volume's current primary node. If the files were not replaced, it returns the stored
-    `own.successor`."""
+    If the managers have chosen other files, the result names the current primary node (`node_name`), and the term and time
+    of that choice. Otherwise the result is `own.successor`, unchanged."""
     current = metadata_when_put_into_use(VolumeMetadata(), volume, epoch)
     if not is_replaced_by(own, current):
         return own.successor
@@ -159,10 +158,13 @@ def successor_of(own: VolumeMetadata, volume: types.Volume, node_name: str, epoc
 
 
 async def rename_moved_namesakes(store: VolumeStore, clock: Clock) -> None:
-    """Renames the old files of each namesake that has moved to another node to `NAME.before-TIME`. Raises OSError, InUse.
+    """Renames the old files of each namesake that has moved to another node to `NAME.before-TIME`.
 
     *Namesakes* are unrelated volumes with the same name on several nodes, such as one for each replica of a service. The
-    rename frees the name, so that another replica can get a volume on this node."""
+    rename frees the name, so that another replica can get a volume on this node.
+
+    Volumes that a container uses are skipped. Raises InUse if a container starts to use one meanwhile, and OSError if the
+    rename fails."""
     for about in await asyncio.to_thread(store.metadata_of_own_volumes):
         name, is_namesake = about.volume, about.volume_id.startswith(volume_versions.NAMESAKE)
         if is_namesake and volume_versions.is_left_behind(about) and not store.users(name):
@@ -197,7 +199,7 @@ async def save_copy_if_newer(store: VolumeStore, volume: types.Volume, incoming:
     """Saves this node's copy as a volume `NAME.before-TIME` if it has writes that the `incoming` files lack.
 
     Call this before `incoming` replaces the copy. Raises Conflict if the managers have not decided to give up those
-    writes. Also raises other SwarmErrors."""
+    writes, and another SwarmError if the copy cannot be saved."""
     name = volume.spec.name
     async with store.copies.locked(name, interrupt_after=0):
         copy = store.copies.metadata(name)
@@ -220,12 +222,13 @@ async def save_copy_if_newer(store: VolumeStore, volume: types.Volume, incoming:
 def must_save_copy(copy: VolumeMetadata, incoming: VolumeMetadata, volume: types.Volume) -> bool:
     """Whether a copy must be saved under another name before `incoming` replaces it.
 
-    Raises Conflict if it must not be replaced at all, because it has writes that `incoming` should have had."""
+    Raises Conflict if the copy has writes that `incoming` lacks, and the managers have not decided to give them up."""
     sent = VolumeMetadata(volume_id=volume.id, generation=incoming.generation, version=incoming.version)
     relation = volume_versions.compare(sent, copy)
     if relation in (Relation.NEWER, Relation.DIVERGED):
         raise Conflict(
-            f"its copy of the volume {volume.spec.name} has writes that the volume lacks, so it was not overwritten"
+            f"a copy of the volume {volume.spec.name} has writes that the volume lacks, so that copy was not overwritten; "
+            "`swarmctl status` says what to do"
         )
     if relation is Relation.SUPERSEDED and not (
         volume_versions.has_version(sent) and volume_versions.has_version(copy)

@@ -20,7 +20,7 @@ class ScanRateLimiter:
         self._limit = RateLimit(rate, BURST * rate)
 
     async def pause(self, volumes: int) -> None:
-        """Sleeps until the rate allows the loop to look at this number of volumes."""
+        """Sleeps until the rate allows the loop to scan `volumes` more volumes, but at most MAX_PAUSE seconds."""
         cost = min(volumes, MAX_PAUSE * self._limit.rate)
         now = asyncio.get_running_loop().time()
         if wait := self._limit.take(None, now, cost):

@@ -2,8 +2,8 @@
 
 The staging directory is the *pool*. Most files go there while the containers run, and the rest while they are frozen. A
 file is *settled* if no write to it can still be running, so that any further change gives it a new ctime. The *file
-list* (`listing`) has the inode and ctime of each file from before the copy began. A `whole` copy gets all files, and
-any other only those that have changed since that list.
+list* (`listing`) has the inode and ctime of each file from before the copy began. A `whole` copy gets all files. A
+partial copy gets only the files that have changed since that list was made.
 """
 
 import errno
@@ -88,9 +88,10 @@ class StagedFiles:
         self._changed: dict[bytes, os.stat_result | None] = {}  # at the captured moment; None if the path is gone
 
     def add_listed(self, unsent: Iterable[bytes]) -> None:
-        """Adds all directories of the file list, and for a `whole` capture all its files.
+        """Stages the directories in the file list. For a `whole` copy, it also stages the listed files.
 
-        `unsent` are the files that the receivers still lack, so the later steps copy them even if they have not changed."""
+        `unsent` are the files that the receiving nodes still lack. `add_before_freeze` and `add_during_freeze` treat them
+        as changed."""
         self.directory.mkdir(exist_ok=True)
         wanted = {}
         for each in read_records(self._listing.fileno()):
@@ -139,7 +140,7 @@ class StagedFiles:
         """Whether to track the file's writes block by block: it is large, or a write with O_DIRECT to it may still be
         running.
 
-        A database that uses O_DIRECT may have many small idle files of the second kind."""
+        Size alone is not enough, because a database may keep many small, idle files open with O_DIRECT."""
         return status.st_size >= self._limits.large_bytes or status.st_ino in self._settled.but
 
     def add_during_freeze(self, changed: list[bytes]) -> None:
@@ -197,7 +198,8 @@ class StagedFiles:
     def _open_each(self, paths: Iterable[bytes], *, with_new: bool = False) -> Iterator[_Found]:
         """Yields the path, an O_PATH descriptor and the status of each of the `paths` that exists.
 
-        If `with_new` is set, it also yields what the visited directories contain and the file list lacks."""
+        If `with_new` is set, it also yields the new entries below the directories in `paths`: those that are not in the
+        file list."""
         waiting = sorted(paths, reverse=True)
         with Tree(str(self._source)) as tree:
             while waiting:
@@ -218,8 +220,7 @@ class StagedFiles:
                     waiting += (join(path, name) for name in set(tree.names(path)).difference(listed))
 
     def _check_room(self, visit: Callable[[], Iterator[_Found]]) -> None:
-        """Raises ResourceExhausted if the files that `visit` yields do not fit on the disk, which the containers use
-        too."""
+        """Raises ResourceExhausted if the disk lacks the space to stage the files that `visit()` yields."""
         if not has_reflinks(self._source, self.directory):
             copied = (
                 status for path, _, status in visit() if self._patches is None or not self._patches.tracks_file(path)
@@ -235,8 +236,8 @@ class StagedFiles:
             self._files[path] = self._add_file(handle, status, settled=True)
 
     def _add_file(self, handle: int, status: os.stat_result, *, settled: bool) -> str:
-        """Copies the file into the staging directory, unless its current version is there already. Returns its name
-        there."""
+        """Copies the file into the staging directory, unless its current version is there already. Returns the name of
+        the staged file."""
         inode = _inode_key(status)
         if self._versions.get(inode) == status.st_ctime_ns:
             return inode

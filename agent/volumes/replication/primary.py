@@ -1,7 +1,7 @@
 """Replicates the volumes whose primary node is this one, and reports this node's volumes and copies to the managers.
 
 A volume's *primary node* has the files that are in use. A *round* (`sending`) brings the copies on other nodes up to
-date. Each volume gets one every minute, or as its settings say. The volumes of a *copy set* are copied at one instant, so
+date. Each volume gets a round every minute by default. The volumes of a *copy set* are copied at one instant, so
 they share a round as soon as one of them is due.
 
 If a volume leaves this node, its last round waits until no container uses it. Then the copies have all writes, and are
@@ -65,7 +65,8 @@ async def _assume_reachable(_: dispatcher.NodePeer) -> bool:
 class PrimaryVolumes:
     """Replicates the volumes whose primary node is this one.
 
-    `report` sends the node's description to the managers, with what `describe` adds. `answers` probes a peer's host."""
+    `report` asks the node to send its description to the managers. `describe` adds the volumes and copies to that
+    description. `answers` returns whether another node's host is reachable."""
 
     store: VolumeStore
     freezer: Freezer
@@ -104,17 +105,16 @@ class PrimaryVolumes:
                 self.store.expected.add(used.name)
 
     def on_new_assignments(self) -> None:
-        """Wakes the loop, because the managers have sent new assignments. It does nothing on a node without volumes."""
+        """Wakes `run`, because the managers have sent new assignments. It does nothing on a node without volumes."""
         if self.used or self._reported or self._progress or self.mirror().every(types.Volume):
             self.changed()
 
     def changed(self) -> None:
-        """Wakes the loop, because a volume has changed or a copy has arrived."""
+        """Wakes `run` and the scheduler of rounds, because a volume has changed or a copy has arrived."""
         self._changed.beat()
 
     async def stop_copying(self, name: str) -> None:
-        """Cancels the replication of a removed volume. Otherwise it would create the copies again after their
-        removal."""
+        """Cancels the replication of a removed volume, so that a running round cannot create its removed copies again."""
         volume = self.store.swarm.declared(name)
         if volume is not None:
             self._progress.pop(volume.id, None)
@@ -210,7 +210,7 @@ class PrimaryVolumes:
     def describe(self, description: types.NodeDescription) -> None:
         """Adds this node's volumes and copies to a node description that is about to be sent. Reads files.
 
-        It also remembers what it has added, so that `run` compares later states with what the managers really got."""
+        It also remembers these reports, so that `run` can tell when the managers need new ones."""
         self._reported, contents = self.volume_reports(), self.store.version_reports()
         description.volumes.extend(self._reported)
         description.contents.extend(contents)
@@ -289,8 +289,8 @@ class PrimaryVolumes:
         return self.store.copies.metadata(name) is not None
 
     def volume_reports(self) -> Sequence[types.HeldVolume]:
-        """Describes this node's volumes that have or had it as their primary node, and its copies of other volumes.
-        Reads files."""
+        """Builds a report for each copy on this node, and for each local volume whose primary node is or was this one.
+        There is only one report for each volume name. Reads files."""
         found = {
             about.volume: types.HeldVolume(
                 name=about.volume,
@@ -336,8 +336,8 @@ class PrimaryVolumes:
     # ---------------------------------------------------------------------------------------------------------- rounds
 
     def volumes_in_use_here(self) -> list[types.Volume]:
-        """The volumes whose primary node is this one. After a move or failover, a volume counts only once its files are
-        in place."""
+        """The volumes whose primary node is this one. After a move or failover, a volume is included only after
+        this node has put its files into use."""
         here = [volume for volume in self.mirror().every(types.Volume) if volume.home.node_id == self.node_id]
         own = {about.volume_id: about.generation for about in self.store.metadata_of_own_volumes()} if here else {}
         return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]
@@ -345,7 +345,7 @@ class PrimaryVolumes:
     def _state_of(self, volume: types.Volume) -> ReplicationState:
         """Returns the replication state of a volume whose primary node is this one.
 
-        If the volume has no state yet, this creates one and wakes the loop, which starts its first round."""
+        If the volume has no state yet, this creates one and wakes `_schedule_rounds`, which starts its first round."""
         if volume.id not in self._progress:
             self._progress[volume.id] = ReplicationState()
             self.changed()
@@ -420,5 +420,5 @@ class PrimaryVolumes:
 
 
 def _is_precopy_for_move(volumes: Sequence[types.Volume]) -> bool:
-    """Whether these volumes are copied only to prepare a move, and no stopped task waits for that copy yet."""
+    """Whether all these volumes are copied only to prepare a move, and their tasks have not been stopped for it yet."""
     return all(each.home.next_node_id and not each.copies and not is_leaving(each) for each in volumes)

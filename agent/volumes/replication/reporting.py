@@ -44,14 +44,16 @@ def sort_for_truncation(description: types.NodeDescription, declared: Iterable[t
 
 
 def needs_new_report(reported: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:
-    """Whether the managers need a new report. The last one is `age` seconds old."""
+    """Whether the current state (`held`) differs enough from the last report (`reported`) to send a new report.
+
+    The last report is `age` seconds old. Changed times and durations are ignored until `age` reaches REPORT_INTERVAL."""
     if age >= REPORT_INTERVAL:
         return list(reported) != list(held)
     return list(map(_without_times, reported)) != list(map(_without_times, held))
 
 
 def may_be_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
-    """Whether this node's copy may be the last that it gets: the volume is leaving its primary node, or the next copy is
+    """Whether this node's copy may get no further update: the volume is leaving its primary node, or the next copy is
     overdue.
 
     A move or failover may then use this copy, so the managers need its exact time."""

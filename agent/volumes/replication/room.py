@@ -1,7 +1,7 @@
 """Measures whether this node's disk has room for backups and first copies, so that the managers can warn beforehand.
 
-Counting files takes long. So it counts only if the disk is more than half full, or while a volume awaits a first copy.
-Otherwise nothing is reported. New figures trigger a report only if they could start or end a warning.
+Adding up file sizes is slow. So volumes are measured only if the disk is more than half full, or while a node awaits its
+first copy of them. Otherwise nothing is reported. New figures trigger a report only if they could start or end a warning.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ class VolumesToMeasure(NamedTuple):
 class DiskSpaceReporter:
     """Measures the sizes of volumes and the free disk space for their copies and backups.
 
-    `report` sends the node's description to the managers, with what `describe` adds."""
+    `report` asks the node to send its description to the managers. `describe` adds the measurements to that description."""
 
     store: VolumeStore
     clock: Clock
@@ -73,8 +73,8 @@ class DiskSpaceReporter:
 async def _measure_room(store: VolumeStore, subjects: VolumesToMeasure) -> list[VolumeRoom]:
     """Measures the sizes of the volumes, and the disk space that is available for their copies and backups.
 
-    The temporary files of a running backup or transfer count as available space, because they will be removed or become
-    the copy."""
+    The temporary files of a running backup or transfer are added to the available space, because they will be removed or
+    become the copy."""
     if not any(subjects):
         return []
     await TRASH.until_empty()

@@ -3,7 +3,8 @@
 A *pass* is one run of rsync. A *partial* pass sends only the files that have changed since the pass before it.
 
 A round first sends the differences while containers run. Then this node makes a *capture*, a local copy of the files that
-have changed since. It freezes (pauses) the containers for the end of that. Afterwards a partial pass sends the capture.
+have changed since. The containers are frozen (paused) while the last of these files are captured. Afterwards a partial pass
+sends the capture.
 
 * Large files that keep changing bypass rsync. The partial pass sends their changed blocks (`blocks.patches`).
 * Without disk space for a capture, passes are repeated until little is left. Then containers are frozen while rsync reads
@@ -143,7 +144,7 @@ class _RoundSteps:
     async def send_while_running(self, *, until_exact: bool = False) -> None:
         """Repeats rsync passes while the containers run, until little is left to send.
 
-        With `until_exact`, it also stops after a pass in which rsync failed on no file. A partial pass can then send
+        With `until_exact`, it also stops after a pass in which rsync copied every file. A partial pass can then send
         the rest."""
         start = deepcopy(self.start)
         start.moment = self.moment
@@ -174,7 +175,12 @@ class _RoundSteps:
                 async with scratch() as directory:
                     await self._capture_and_send(directory, unsent)
         except ResourceExhausted as error:
-            log.info("the rest of the volume %s is sent while its containers are frozen: %s", self.start.volume, error)
+            log.info(
+                "the containers of the volume %s stay paused while its last changes are sent, "
+                "because a disk has no room to store those changes first: %s",
+                self.start.volume,
+                error,
+            )
             self.obstacle = str(error)
         for id_ in targets:
             if isinstance(passes.problems.get(id_), Conflict):
@@ -281,8 +287,8 @@ class _ParallelPasses:
         partial: bool = False,
         patches: BlockPatches | None = None,
     ) -> None:
-        """Runs one rsync pass to all remaining targets, from `begin` to `finish`. It does not wait for a freeze of the
-        containers."""
+        """Runs one complete rsync pass to all remaining targets. The files are read at once, without waiting for a freeze
+        of the containers."""
         self.begin(start, source, changing=changing, partial=partial, patches=patches)
         self.start_reading()
         self.confirm_files_valid()
@@ -320,7 +326,9 @@ class _ParallelPasses:
             steps.valid.set()
 
     async def wait_until_read(self, timeout: float, spent: float) -> None:
-        """Waits until all passes have read the files. Cancels passes that need longer than `timeout` seconds."""
+        """Waits until all passes have read the files. The limit is `timeout` seconds, of which `spent` have passed.
+
+        A pass that exceeds the limit is cancelled, and a problem is recorded for its target."""
         try:
             async with asyncio.timeout(timeout - spent):
                 for _, steps in self._running.values():
@@ -336,7 +344,7 @@ class _ParallelPasses:
                     )
 
     async def finish(self) -> None:
-        """Waits until the targets have everything on their disks."""
+        """Waits until the running passes have ended, and records the bytes sent or the error of each."""
         for id_, (task, steps) in self._running.items():
             try:
                 self.sent += await task

@@ -51,8 +51,8 @@ class RsyncProcess:
     _errors: IO[bytes]  # a file, because rsync would block on an unread pipe
 
     async def wait(self, accepted: Collection[int] = ()) -> int:
-        """Waits until rsync exits, and returns its exit code. Raises ResourceExhausted if a disk is full, or InternalError
-        for a code other than 0 that is not accepted."""
+        """Waits until rsync exits, and returns its exit code. Raises ResourceExhausted if a disk is full, and InternalError
+        if the code is neither 0 nor in `accepted`."""
         code = await self._process.wait()
         if code == 0:
             return code
@@ -70,7 +70,7 @@ class RsyncProcess:
         return code
 
     async def read(self) -> bytes:
-        """rsync's output for the other end. Empty after it has exited; `wait` has the reason."""
+        """Reads the next bytes that rsync sends to the other end. Returns b"" after rsync has exited; `wait` tells why."""
         try:
             return await self._reader.read(CHUNK_BYTES)
         except ConnectionError:  # it exited before it read everything
@@ -100,8 +100,8 @@ def sender(
 ) -> contextlib.AbstractAsyncContextManager[RsyncProcess]:
     """Starts the rsync that sends the content of `source` to a `receiver`.
 
-    If both are `partial`, the receiver does not delete the files that `source` lacks. It never changes the paths in
-    `left_out`."""
+    If both ends are started with `partial`, the receiver does not delete the files that `source` lacks. The paths in
+    `left_out` are neither sent nor deleted."""
     excluded = (f"--exclude=/{_exact_pattern(os.fsdecode(path))}" for path in left_out)
     return _run_rsync(*_WITH_CONNECTION, *_SENDER, _deletion_option(partial), *excluded, f"{source}/", "other:.")
 

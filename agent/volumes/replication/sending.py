@@ -1,5 +1,5 @@
-"""Runs a round of replication on the node that uses a volume (its primary node), and records its result. `primary`
-decides when.
+"""Runs a round of replication on the node that uses a volume (its primary node), and records its result. The module
+`primary` decides when a round is due.
 
 A *round* brings a volume's copies on other nodes up to date. This module chooses the nodes that get it, and how the
 volume's containers are kept from writing. The volumes of a *copy set* are copied at one instant, and share a round.
@@ -103,8 +103,8 @@ class RoundSender:
     async def _recheck_mismatches(
         self, volume: types.Volume, progress: ReplicationState, targets: Mapping[str, CopyTarget], made: RoundResult
     ) -> None:
-        """Lets the volume's checksum comparisons recheck their mismatches against the copies that the round `made` has
-        updated.
+        """Rechecks the files whose checksums differed between the volume and its copies, after a round has updated those
+        copies. `made` is the result of that round.
 
         The check is cancelled as soon as a move or a shutdown needs the next round, because stopped tasks wait for that
         round."""
@@ -153,8 +153,8 @@ class RoundSender:
         It is aborted only if the peer does not answer, and one of these holds:
 
         * The move for which the transfer began has ended, or the peer should no longer get a copy.
-        * Another receiver does answer. A silent peer must not delay stopped tasks, or the `others` that get the same
-          round."""
+        * Another receiver does answer, so this node's own network works. Further waiting would delay stopped tasks, or
+          the other receivers of the round (`others`)."""
         current, peers = self.mirror().find(types.Volume, volume.id) or volume, self.mirror().peers
         is_move_over = is_leaving(volume) and current.home.leaving_since != volume.home.leaving_since
         if is_move_over or peer.node_id not in copy_target_ids(current):
@@ -173,8 +173,8 @@ class RoundSender:
         set_round: str,
         freeze: Quiesce,
     ) -> RoundResult:
-        """Copies one volume to its `targets`, and returns the result. A volume that is leaving is locked against
-        containers meanwhile."""
+        """Copies one volume to its `targets`, and returns the result. If the volume is leaving this node, no container
+        can start to use it meanwhile."""
         from agent.volumes.blocks.patches import PatchBaseline
         from agent.volumes.replication.rounds import copy_round
 
@@ -231,7 +231,9 @@ class RoundSender:
         progress.too_early = is_unknown_there and not (progress.too_early or progress.problem)
         progress.problem = "" if progress.too_early else problem
         if unknown := [id_ for id_ in copy_target_ids(volume) if id_ not in self.mirror().peers]:
-            progress.problem = f"the address of node {unknown[0]} is not known yet"
+            progress.problem = (
+                f"the managers have not yet sent the address of node {unknown[0]}, which should get a copy"
+            )
         progress.froze = made.froze
         progress.sent_ahead_to = ""
         if primary.next_node_id in made.ahead and not is_leaving(volume):

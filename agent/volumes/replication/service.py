@@ -85,7 +85,7 @@ class NodeCopiesService(NodeCopiesServicer):
         start = CopyTransfer.Start(volume=request.volume, generation=request.generation)
         check_sender(self.volumes(), start, current_peer().name, self.node_id)
         if self.compared is None:
-            raise FailedPrecondition(f"node {self.node_id} does not compare copies")
+            raise FailedPrecondition(f"node {self.node_id} does not support verifying volume copies by checksum")
         return self.compared
 
 

@@ -33,8 +33,8 @@ Result = RoundResult | SwarmError | OSError
 
 @dataclass(frozen=True)
 class VolumeInSet:
-    """One of the volumes that are copied at one instant. `copy` replicates it. Its argument is the freeze that all of
-    them share."""
+    """One volume of a copy set. `copy` replicates the volume. It is called with a function whose context manager keeps the
+    set's containers frozen."""
 
     copy: Callable[[Quiesce], Awaitable[RoundResult]]
     targets: Mapping[str, CopyTarget]  # by node id
@@ -44,8 +44,8 @@ class VolumeInSet:
 class CopySetRound:
     """One round of replication for the volumes of a copy set. `members` is keyed by volume name.
 
-    Each transfer carries `id`, which is empty if there is only one volume. `freeze` freezes the containers of the given
-    volumes. A member waits at most `max_wait` seconds for the others."""
+    `id` identifies the round to the receivers, and is empty for a single volume. `freeze` freezes the containers of the
+    given volumes. A member waits at most `max_wait` seconds for the others."""
 
     id: str
     members: Mapping[str, VolumeInSet]
@@ -129,8 +129,8 @@ class CopySetRound:
         if not await self._changed.wait_until(lambda: not late_volumes(), self.max_wait):
             self.culprits = late_volumes()
             raise DeadlineExceeded(
-                f"the volumes of the stack are copied together, and {min(late_volumes())} was not ready within "
-                f"{self.max_wait:g} s; it will be retried"
+                f"the volumes of the stack are copied together, and the volume {min(late_volumes())} still had "
+                f"data to transfer after the others had waited {self.max_wait:g} s; the copy will be retried"
             )
         if self._ready:
             async with self._timed_freeze(self._ready):
@@ -143,8 +143,9 @@ class CopySetRound:
         return [name for name, member in self.members.items() if node_id in member.targets]
 
     async def _complete_copies_on(self, node_id: str, target: CopyTarget) -> None:
-        """Tells the node to switch to its new copies if all of them have arrived. Otherwise it records a problem for
-        each."""
+        """Tells the node to switch to its new copies, if all of them have arrived.
+
+        If a copy is missing or the call fails, it records a problem for each volume whose copy did arrive."""
         names = self._volumes_sent_to(node_id)
         arrived = {
             name: made
@@ -160,7 +161,9 @@ class CopySetRound:
             cause = result.problems[node_id] if isinstance(result, RoundResult) else result
             # A node that does not know a new volume yet refuses it. That is retried at once, and is no problem.
             kind = PermissionDenied if isinstance(cause, PermissionDenied) else Unavailable
-            problem = kind(f"it is copied together with the volume {min(failed)}, which failed: {cause}")
+            problem = kind(
+                f"this volume can only be copied together with the volume {min(failed)}, which failed: {cause}"
+            )
         else:
             request = CompleteCopiesRequest(
                 set_round=self.id, volumes=names, frozen=self._ready, frozen_at=timestamp(self._frozen_at)

@@ -2,7 +2,7 @@
 
 The managers also need the sizes of the anonymous volumes that are retained for a rollback, because they keep the largest.
 
-Counting files takes long, and nothing writes to these volumes. So each is counted once, in the background.
+Adding up the file sizes takes long, and nothing writes to these volumes. So each volume is measured once, in the background.
 """
 
 from collections.abc import Sequence

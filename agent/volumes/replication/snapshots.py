@@ -48,8 +48,8 @@ async def snapshots(
 async def next_copy_metadata(store: VolumeStore, name: str, freezer: Freezer) -> VolumeMetadata:
     """Returns the metadata, with the version, for a copy or backup that begins now. Raises OSError, SwarmError.
 
-    The version says which writes the files have, so it advances if a container may write to the volume. Containers that
-    had exited before swarmd started are ignored."""
+    A version identifies the writes that the files contain. So this also advances the volume's stored version if a container
+    uses the volume. Containers that had exited before swarmd started are ignored."""
     in_use = False
     for user in await asyncio.to_thread(store.users, name):
         state = await freezer.runtime.state(user)

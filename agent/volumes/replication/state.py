@@ -28,7 +28,9 @@ NEVER = float("inf")
 
 
 def is_leaving(volume: types.Volume) -> bool:
-    """Whether the volume is in the last step of leaving the node that uses it: its tasks stop, and one more round follows."""
+    """Whether the volume is in the last step of a move or failover to another node.
+
+    In this step its tasks stop, and then one more round copies their last writes."""
     return volume.home.HasField("leaving_since")
 
 
@@ -85,8 +87,8 @@ class ReplicationState:
         self.cycles = [*self.cycles, cycle][-JUDGED_ROUNDS:]
 
     def shortest_interval(self) -> float:
-        """The shortest interval between rounds, in seconds, that the volume has recently achieved.
+        """The shortest interval between rounds, in seconds, that a slow volume can keep, judged by its last JUDGED_ROUNDS
+        rounds.
 
-        It is only known for a slow volume, whose last JUDGED_ROUNDS rounds all took longer than EXPENSIVE_ROUND.
-        Otherwise it is 0."""
+        Returns 0 unless the volume has had that many rounds, and each of them took longer than EXPENSIVE_ROUND."""
         return min(self.cycles) if len(self.cycles) == JUDGED_ROUNDS else 0.0

@@ -2,9 +2,9 @@
 
 A *round* of replication has one or more passes, and its last pass completes the copy.
 
-The call's connection has long timeouts (`patient`), so a pass continues after a short network outage. A dead node must
-not block other work for that long. So the sender aborts a stalled pass if `CopyTarget.why_not_wait` gives a reason. The
-receiver aborts it if something else needs the copy (`CopyStore.locked`).
+The call's connection has long timeouts (`patient`), so a pass continues after a short network outage. But a dead node must
+not block other work until those timeouts expire. So the sender aborts a stalled pass if `CopyTarget.why_not_wait` returns a
+reason, and the receiver aborts a pass if another operation needs the lock of the copy (`CopyStore.locked`).
 """
 
 import asyncio
@@ -90,10 +90,10 @@ class PassState:
 async def send(
     target: CopyTarget, start: CopyTransfer.Start, source: Path, steps: PassState, *, changing: bool = False
 ) -> int:
-    """Sends the differences between `source` and the copy of another node. Returns how many bytes that took.
+    """Runs one pass, which updates another node's copy from the directory `source`. Returns the number of bytes sent.
 
-    It returns when the other node has everything on its disk. `changing` says that files may change meanwhile. Raises
-    SwarmError."""
+    It returns when the other node has written all the data to its disk. `changing` says that the files in `source` may
+    change during the pass. Raises SwarmError."""
     try:
         async with (
             target.connect(patient=True) as channel,
@@ -131,7 +131,7 @@ class _WatchedCall:
 
     @contextlib.asynccontextmanager
     async def stall_deadline(self, timeout: float) -> AsyncIterator[None]:
-        """Raises TimeoutError after so many seconds without a message."""
+        """Raises TimeoutError if no message is read or written for `timeout` seconds while the block runs."""
         self._timeout = timeout
         async with asyncio.timeout(timeout) as self._deadline:
             yield
@@ -188,7 +188,10 @@ async def _begin_pass(call: _WatchedCall, start: CopyTransfer.Start, peer: str) 
             response = await call.read()
             return response if isinstance(response, CopyTransfer) else CopyTransfer()
     except TimeoutError as error:
-        raise Unavailable(f"{peer} did not start to receive the copy within {START_TIMEOUT:g} s") from error
+        raise Unavailable(
+            f"{peer} did not start to receive the copy within {START_TIMEOUT:g} s; "
+            "check that it is reachable, and see the log of swarmd there"
+        ) from error
     except grpc.aio.AioRpcError as error:
         raise _error_of_peer(error, peer) from error
 
@@ -245,10 +248,10 @@ async def _raise_peers_error(call: _WatchedCall, responses: asyncio.Task[None]) 
 
 
 def _accepted_exit_codes(start: CopyTransfer.Start) -> tuple[int, ...]:
-    """The exit codes of rsync that are harmless while files change.
+    """The nonzero exit codes of rsync that are harmless while files change.
 
-    Files may always vanish. Other files may fail only before the last pass, because a complete copy has every file that
-    still exists."""
+    The code for vanished files is always accepted. The code for files that could not be copied is not accepted in the last
+    pass of a round, because a complete copy must have every file that still exists."""
     return (rsync.FILES_VANISHED,) if start.HasField("contents_at") else (rsync.FILES_VANISHED, rsync.FILES_FAILED)
 
 
@@ -379,7 +382,9 @@ async def _relay_to_rsync(
 
 
 async def _wait_for_sender_to_stop_writing(reading: Awaitable[object]) -> None:
-    """Waits briefly until the sender stops writing. Call this before the call fails, or gRPC would not deliver the error."""
+    """Waits at most STOP_TIMEOUT seconds for `reading`, which ends when the sender stops writing.
+
+    Call this before raising an error, because gRPC does not deliver the error while the sender still writes."""
     with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(reading, STOP_TIMEOUT)
 
@@ -440,7 +445,9 @@ class _RsyncFeeder:
         return False
 
     async def watch_free_space(self) -> None:
-        """Checks the free space regularly. rsync also writes without new bytes, when it builds a file from the old one."""
+        """Checks the free space regularly, and kills rsync if the disk is nearly full.
+
+        A check for each message is not enough, because rsync also writes when it copies blocks from a file's old version."""
         shortest, longest = SPACE_CHECK_INTERVALS
         while self.problem is None:
             room = await self._check_free_space()

@@ -1,6 +1,7 @@
 """The allocator chooses addresses, virtual IPs, published ports, subnets and VNIs.
 
-These are pure functions of a snapshot. Begin with `step`. It imports only `store`, `queries` and `swarm`.
+Its functions read a snapshot of the swarm's state and return changes, without I/O. Begin with `step`. This package imports
+only `store`, `queries` and `swarm`.
 """
 
 from orchestrator.core.allocator.rotation import Rotation

@@ -1,7 +1,7 @@
 """Allocates addresses for standalone containers on attachable overlay networks.
 
 A node lists its requests in its description, and the results are in `Node.attachments`. An address stays with its container as
-long as the node repeats the request unchanged. A request for an encrypted network has no result until the node has its key.
+long as the node repeats the request unchanged. A request for an encrypted network waits for the node's WireGuard key.
 """
 
 from collections.abc import Callable, Iterable
@@ -70,9 +70,14 @@ def _answer_request(
     if network is None or pool is None:
         kind, result.error = NotFound, f"network {request.network} not found"
     elif not network.spec.attachable:
-        result.error = f"Could not attach to network {network.spec.name}: it is not manually attachable"
+        result.error = (
+            f"Could not attach to network {network.spec.name}: it is not manually attachable; "
+            "use a network that was created with --attachable"
+        )
     elif owners.setdefault(request.container_id, node.id) != node.id:
-        result.error = f"node {owners[request.container_id]} has a container with this id; create the container again"
+        result.error = (
+            f"node {owners[request.container_id]} has a container with this id; recreate yours to get a new id"
+        )
     elif _lacks_encryption_key(snapshot, node, request, network):
         if not (why := node.description.mesh.error):
             return None

@@ -1,8 +1,8 @@
-"""Checks that the subnets of networks do not hide hosts, or the networks that hosts have or route to.
+"""Checks that the subnets of overlay networks overlap neither the hosts' addresses nor the networks that the hosts can reach.
 
 Every host routes the whole subnet of a network to the network's bridge. So a host whose own address is in this subnet would
-become unreachable, and hosts would lose any other network there. These checks run when a user creates a network, when the
-allocator chooses a subnet, and when a host joins.
+become unreachable, and so would any other network that overlaps the subnet. These checks run when a user creates a network,
+when the allocator chooses a subnet, and when a host joins.
 """
 
 import ipaddress
@@ -31,7 +31,7 @@ def host_addresses_of(nodes: Iterable[Node]) -> list[ipaddress.IPv4Address]:
 
 
 def host_networks_of(nodes: Iterable[Node]) -> dict[ipaddress.IPv4Network, list[Node]]:
-    """The networks that the hosts have or route to, each with its nodes."""
+    """Maps each IPv4 network that a host is connected to, or has a route to, to the nodes that report that network."""
     found: dict[ipaddress.IPv4Network, list[Node]] = {}
     for node in nodes:
         for network in filter(None, map(_parse_network, node.description.host_networks)):

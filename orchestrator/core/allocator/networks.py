@@ -1,9 +1,9 @@
 """Chooses the VNIs and subnets of networks, and addresses in these subnets.
 
 A subnet is the first free one in the cluster's address pools. It never overlaps with another network, the address
-of a node, or a network of a host. If possible, it also avoids the address ranges around these (`site_of`). As a last
-resort, it may lie inside a very wide route of a host, such as a VPN's route to 10.0.0.0/8 (`is_summary`). The gateway is the
-first address of the subnet unless the user chose another one.
+of a node, or a network of a host. If possible, it also avoids the whole /16 around each such address and host network
+(`site_of`). As a last resort, it may lie inside a very wide route of a host, such as a VPN's route to 10.0.0.0/8
+(`is_summary`). The gateway is the first address of the subnet unless the user chose another one.
 """
 
 import ipaddress
@@ -39,7 +39,7 @@ def needs_allocation(snapshot: Snapshot, network: Network) -> bool:
 
 
 class NetworkAllocator:
-    """Gives free VNIs and subnets to networks during one run of the allocator. Those of `networks` are taken already."""
+    """Gives VNIs and subnets to networks during one run of the allocator, avoiding those that `networks` use already."""
 
     def __init__(self, snapshot: Snapshot, networks: Collection[Network], rotation: Rotation) -> None:
         self._snapshot, self._rotation = snapshot, rotation
@@ -65,7 +65,7 @@ class NetworkAllocator:
         return made
 
     def _free_subnets(self) -> Iterator[ipaddress.IPv4Network]:
-        """Yields the free subnets, the best first. Each is free at the moment when it is yielded."""
+        """Yields subnets that no network uses at that moment, in the order of preference that the module's docstring gives."""
         nodes = self._snapshot.nodes
         hosts = [*map(ipaddress.IPv4Network, host_addresses_of(nodes)), *host_networks_of(nodes)]
         for avoided in map(Ranges, (map(site_of, hosts), hosts, (one for one in hosts if not is_summary(one)))):
@@ -135,7 +135,7 @@ class AddressPool:
         return is_free
 
     def release(self, address: str) -> None:
-        """Makes an address free again that this run of the allocator took, or that a standalone container has given up."""
+        """Frees an address that this run of the allocator took, or that a standalone container no longer requests."""
         self._taken.discard(address)
         self._full = False
 

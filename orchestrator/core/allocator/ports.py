@@ -25,7 +25,7 @@ def assign_published_ports(
     """The ports of the service's spec, each with a published port number. None if no number is free.
 
     `reserved` contains the ports that this run of the allocator gave to other services. This function adds the new ones.
-    `host_mode` returns `host_mode_ports`, and is called only if a number must be chosen."""
+    `host_mode` returns the ids of the services that use each host-mode port. It is called only if a number must be chosen."""
     own_ports = set(port_keys(port for port in service.spec.ports if port.published_port))
     kept = _current_port_numbers(service, own_ports)
     published: list[PortConfig] = []
@@ -76,9 +76,9 @@ def host_mode_ports(snapshot: Snapshot) -> dict[PortKey, set[str]]:
 
 
 def _current_port_numbers(service: Service, requested: set[PortKey]) -> dict[tuple[int, str, bool], list[int]]:
-    """The current numbers of the service's ports, which it can keep. A target port may be published several times.
+    """The published port numbers that the service has now, by `_port_identity`, without those in `requested`.
 
-    Numbers that the allocator chose come before numbers that the user once chose."""
+    The values are lists, because a target port may be published several times. Numbers in the allocator's range come first."""
     found: dict[tuple[int, str, bool], list[int]] = {}
     for port in sorted(service.published_ports, key=lambda port: not FIRST_PORT <= port.published_port <= LAST_PORT):
         if port_key(port) not in requested:

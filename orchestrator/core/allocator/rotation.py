@@ -1,7 +1,7 @@
 """Gives out addresses, VNIs and ports in round-robin order, so that freed numbers are reused as late as possible.
 
 A *cursor* is the last number that was given out from one range. Cursors are only hints. They stay in the leader's memory and
-are not replicated. A new leader continues after the newest address in its snapshot.
+are not replicated. In each network, a new leader continues after the address of the newest task.
 """
 
 import ipaddress

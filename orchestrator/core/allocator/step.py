@@ -3,12 +3,12 @@
 * Networks get a VNI and a subnet, and follow the swarm's setting for encryption.
 * Services get their published ports and a virtual IP on each of their networks.
 * Standalone containers get an address on the networks that they request.
-* Tasks get an address on each of their networks, and on the ingress network if their service has routes or
-  publishes ports there.
+* Tasks get an address on each of their networks, and on the ingress network if their service has HTTP routes or
+  publishes ports through the routing mesh.
 
 A task whose allocation fails stays NEW, and its status says why. If a network is full, a task may wait for the
-address of its *predecessor*, the previous task in its slot. The controllers then stop that task first, and nothing else gets
-the address.
+address of its *predecessor*, the previous task in its slot. The controllers then stop the predecessor first, and the waiting
+task gets its address before any other task or service can.
 """
 
 from collections.abc import Iterable, Sequence
@@ -120,9 +120,13 @@ def _missing_virtual_ips(service: Service) -> dict[str, str]:
 def _why_tasks_must_wait(service: Service) -> str:
     """Why the service's tasks must wait: it lacks a published port, or a virtual IP that it requests. Empty if neither."""
     if len(service.published_ports) != len(service.spec.ports):
-        return "no published port is free between 30000 and 32767"
+        return "no published port is free between 30000 and 32767; give the service an explicit published port"
     lacking = _missing_virtual_ips(service)
-    return f"waits for its service's virtual IP {min(lacking.values())}, which is in use" if lacking else ""
+    return (
+        f"waits for its service's virtual IP {min(lacking.values())}, which is in use; free it, or request another one"
+        if lacking
+        else ""
+    )
 
 
 def _allocate_networks(snapshot: Snapshot, rotation: Rotation, faults: Faults) -> list[Change]:
@@ -210,7 +214,7 @@ class _Allocation:
         return wanted
 
     def _task_template_of(self, revision_id: str, service_id: str) -> _TaskTemplate | Waiting | None:
-        """What each task of the revision gets, or why they all wait. None if the revision or its service is gone."""
+        """The template for the revision's new tasks, or why they must wait. None if the revision or its service is gone."""
         revision = self.snapshot.revisions.get(revision_id)
         service = self.services.get(service_id) or self.snapshot.services.get(service_id)
         if revision is None or service is None:
@@ -219,7 +223,9 @@ class _Allocation:
         if needs_ingress(service):
             ingress = self.snapshot.networks.ingress()
             if ingress is None:
-                return Waiting("waits for the ingress network, which does not exist")
+                return Waiting(
+                    "waits for the ingress network, which does not exist; create an overlay network with --ingress"
+                )
             networks = [*networks, (ingress.id, [])]
         if message := _why_tasks_must_wait(service):
             return Waiting(message)
@@ -280,7 +286,9 @@ class _Allocation:
         return set_waiting_reason(self.now, task, reason)
 
     def _why_no_address(self, task: Task, full: Sequence[Network]) -> Waiting:
-        """The status of a task that gets no address in the `full` networks. It says if its predecessor can free them all."""
+        """The reason why a task waits that gets no address in the `full` networks.
+
+        If its predecessors hold an address in each of those networks, the reason says that the task will take these over."""
         held = {
             one.network_id
             for other in _predecessors_holding_addresses(self.snapshot, task)

@@ -80,7 +80,8 @@ class Agenda:
     def finish_round(self, view: ServiceView, slots: Iterable[Slot], limiter: HandoverLimiter) -> None:
         """Finishes a round that reconciled `slots`. Those that need no more work become idle, and later rounds skip them.
 
-        The next round reconciles the others again. Only slots that the service keeps (`limiter.slots`) can become idle."""
+        The next round reconciles the others again. Only the slots in `limiter.slots` can become idle, so a slot that the
+        service is removing never does."""
         for slot in limiter.slots:
             if (
                 not needs_no_action(view, slot)

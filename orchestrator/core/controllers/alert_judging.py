@@ -2,9 +2,9 @@
 
 Pure. *The change* is the update or canary. `manager.alert_judge` queries Prometheus and calls this module.
 
-1. An alert is ignored if it was firing when the change began, or if its expression was true then. So it never rolls
-   back a repair. But the alert does apply to a retry of the version that set it off, if that version has never been
-   deployed successfully.
+1. An alert is ignored if it was firing when the change began, or if its expression was true then. So an alert never
+   rolls back the update that is meant to fix its cause. But the alert does apply to a retry of the version that set it
+   off, if that version has never been deployed successfully.
 2. The change fails if the expression of any other alert is true for that alert's duration. This time starts at the
    second scrape of the first new task, because the metrics have gaps before. It does not run while the stack recovers
    from a lost host or a restart (`recovery`).
@@ -94,7 +94,9 @@ def judge_by_alerts(
         if not is_unscraped and now < latest_end_of_alert_watch(service, [each.condition for each in judging]):
             return None
         reasons.append(
-            "Prometheus has not scraped all new tasks" if is_unscraped else "the metrics gave no clear result in time"
+            "Prometheus has not scraped all new tasks"
+            if is_unscraped
+            else "the alerts neither fired nor stayed clear for long enough before the timeout"
         )
     return with_alert_verdict(service, unjudged=reasons[:3])
 
@@ -145,13 +147,13 @@ def _why_alert_is_ignored(evidence: AlertHistory, attempts: Sequence[Task]) -> s
 
     `attempts` are the tasks of earlier attempts to deploy this version."""
     if not evidence.before:
-        return evidence.problem or "has no metrics from before the change"
+        return evidence.problem or "has no metrics from before the deployment"
     since = alert_firing_since(evidence.before, evidence.condition.duration)
     if since is None:
-        return "was active before the change" if is_expression_true(evidence.before) else ""
+        return "was already pending before the deployment" if is_expression_true(evidence.before) else ""
     has_seen_start = since > min(evidence.before)
     ran_then = any(seconds_of(task.meta.created_at) <= since <= seconds_of(task.meta.updated_at) for task in attempts)
-    return "" if has_seen_start and ran_then else "was active before the change"
+    return "" if has_seen_start and ran_then else "was already firing before the deployment"
 
 
 def _are_alerts_watched_long_enough_and_false(judging: Sequence[AlertHistory], since: float) -> bool:
@@ -165,7 +167,8 @@ def _are_alerts_watched_long_enough_and_false(judging: Sequence[AlertHistory], s
 def _may_blame_change_for_alert(snapshot: Snapshot, service: Service) -> bool:
     """Whether a firing alert of the stack may fail this service's change.
 
-    A database may be unable to roll back, so it is blamed only if all changing services are databases."""
+    A database may be unable to roll back. So an alert fails a database's change only if no other kind of service in the stack
+    has a change that awaits its alerts or has failed."""
     watched = (
         each
         for each in services_in_same_stack(snapshot, service)
@@ -175,7 +178,9 @@ def _may_blame_change_for_alert(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _awaits_alerts_or_has_failed(snapshot: Snapshot, other: Service, service: Service) -> bool:
-    """Whether alerts are judging or have failed the change of `other`, or it began no earlier than this one and has failed."""
+    """Whether the update or canary of `other` is waiting for the verdict of its alerts, or was failed by an alert.
+
+    Also True if the update of `other` failed for any reason, and began no earlier than the change of `service`."""
     has_failed = bool(other.update_status.reason) and seconds_of(other.update_status.started_at) >= change_started_at(
         service
     )

@@ -97,7 +97,7 @@ class Backlog:
 
 @dataclass
 class ChangeRecorder:
-    """Adds the work that changes in the store cause to the backlog, and notifies the controllers that keep caches.
+    """For each change in the store, adds the affected objects to the backlog, and notifies the controllers that keep caches.
 
     `snapshot` already contains the changes."""
 
@@ -190,7 +190,7 @@ class ChangeRecorder:
     def _touch_volumes_with_new_reports(self, names: Iterable[str]) -> None:
         """Makes the next round look at the volumes about which a node has reported something new.
 
-        If two nodes may now have conflicting files of a volume, the round also looks at the services that mount it."""
+        If two nodes may now hold conflicting copies of a volume, the round also looks at the services that mount it."""
         self.backlog.discards, self.backlog.volumes_at = True, 0.0
         for name in names:
             self.volume_primaries.settled_volumes.discard(name)
@@ -227,8 +227,8 @@ def quorum_service_ids(snapshot: Snapshot, service: object) -> list[str]:
 def _is_routine_task_start(snapshot: Snapshot, change: ObjectChange) -> bool:
     """Whether a task that is alone in its slot has merely begun to serve, while its service has no update.
 
-    The next round can then skip the slot, and the scheduler need not count the node again. In a large deployment, every
-    second change is of this kind."""
+    The next round can then skip the slot, and the scheduler need not recompute the node's load. In a large deployment,
+    half of all changes are of this kind."""
     old, new = change.old, change.new
     if not isinstance(old, Task) or not isinstance(new, Task):
         return False
@@ -244,7 +244,7 @@ def _is_routine_task_start(snapshot: Snapshot, change: ObjectChange) -> bool:
 
 
 def _may_affect_scheduling(change: ObjectChange) -> bool:
-    """Whether a change of a node can affect decisions: its state, availability, role, labels, platform or drivers differ."""
+    """Whether a node has changed in a field that decides where tasks run, such as its state, availability, role or labels."""
     return _node_fields_for_scheduling(change.old) != _node_fields_for_scheduling(change.new)
 
 

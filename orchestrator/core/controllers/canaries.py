@@ -1,8 +1,8 @@
 """Runs the canary of a service: extra tasks that try a new revision in slots of their own, beside the replicas.
 
 The controllers treat a canary like a second service whose update never ends (`canary_as_service`). So its tasks are
-restarted and moved like all others, and fail like the new tasks of an update. After `service promote` they serve until the
-update ends.
+restarted and moved like all others, and fail like the new tasks of an update. `service promote` starts an update of the
+regular replicas to the canary's revision, and the canary's tasks keep serving until that update ends.
 
 The service keeps its spec, so scaling, Docker's clients and Compose files need not know of canaries.
 """
@@ -92,7 +92,9 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
 
 
 def _advance_wait_for_alert_verdict(view: ServiceView) -> Decision:
-    """Begins or continues the wait until the stack's alerts pass or fail the canary. All its tasks must be serving."""
+    """Begins or continues the wait until the stack's alerts pass or fail the canary.
+
+    Call this only when all tasks of the canary are serving."""
     changed = copy_of(view.service)
     deadline = start_or_time_out_alert_watch(view.snapshot, changed, view.now)
     return Decision(() if changed == view.service else (Update(changed),), deadline)

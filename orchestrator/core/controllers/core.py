@@ -87,9 +87,9 @@ class ControlCore:
     _last_round: tuple[set[str], set[str], bool, bool] = field(default_factory=lambda: (set(), set(), False, False))
 
     def drop_caches(self) -> None:
-        """Forgets the cached node loads, and which slots and volumes need no work.
+        """Clears the cache of node loads, and the records of the slots and volumes that need no work.
 
-        Later rounds decide the same, only more slowly."""
+        Later rounds make the same decisions, only more slowly."""
         self.node_cache, self.backlog.agendas = scheduler.NodeCache(self.node_cache.small), {}
         self.volume_primaries.settled_volumes.clear()
 
@@ -187,7 +187,7 @@ class ControlCore:
     def _retry_after_exceptions(self, now: float) -> None:
         """Makes the next round retry the services, nodes and volumes that raised an exception.
 
-        A whole step that failed needs nothing here, because it is still due."""
+        If a whole step raised one, its work is still in the backlog, so the next round repeats it anyway."""
         self.faults.end_round()
         self._retry_at = now + RETRY_DELAY if self.faults.found else None
         for fault in self.faults.found:
@@ -369,8 +369,8 @@ class ControlCore:
     def _may_skip_idle_slots(self, service: Service) -> bool:
         """Whether a round may skip the service's slots that have not changed and need no work.
 
-        It may not if one slot depends on others: for a service with sidecars or a sidecar itself, for a quorum such as
-        etcd, and for a service that starts its replicas in order."""
+        The service's mode must allow it, and no slot may depend on another. Slots depend on others if the service has
+        sidecars, is a sidecar, belongs to a quorum such as etcd, or starts its replicas in order."""
         is_alone = service.id not in self._pods and not service.spec.ordered and not quorum_of(service.spec)
         return mode_of(service).skips_idle_slots and is_alone
 

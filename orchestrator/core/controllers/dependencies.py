@@ -1,4 +1,4 @@
-"""Decides whether the dependencies of a service allow its deployment.
+"""Decides whether a service must still wait for its dependencies (`depends_on`) before its new tasks start.
 
 Only tasks of a dependency's current revision are considered. So if several services are updated together, they start in
 order. After a condition was met once, the service no longer waits, even if the dependency fails later.
@@ -73,7 +73,8 @@ def awaited_dependency(snapshot: Snapshot, service: Service, now: float) -> Serv
 def is_helm_post_hook(service: Service) -> bool:
     """Whether the service is a Helm `post-` hook, which runs after the chart's other services.
 
-    Such a hook also starts if they make no progress for a while. No event marks that moment, so callers must poll."""
+    The hook stops waiting for an unhealthy service if no task of that service has started for about HOOK_TIMEOUT seconds. No
+    event marks that moment, so callers must poll."""
     return any(phase.startswith("post-") for phase in phases_of(service.spec))
 
 

@@ -1,11 +1,12 @@
 """The rule for stopping a serving task on purpose, in an update, a drain, a rebalancing move or a reboot.
 
-A serving task may stop only while fewer slots are out of service than the update's parallelism, whatever took them out.
-So planned work never turns the loss of one host into a full outage. A task that does not serve may always stop, so that
-a fix still goes out. One slot is exempt from the count: a slot that the update itself has added, while it fits no node.
+A serving task may stop only while the number of slots that are out of service, for any reason, is below the update's
+parallelism. So planned work never turns the loss of one host into a full outage. A task that does not serve may always stop,
+so that an update can still repair a broken service. A slot that the update itself has added is not counted while its task
+fits no node.
 
-A rollback needs only that another slot keeps serving. No change waits for *vacant* slots, which do not serve and fit no
-node (`is_slot_vacant`). So a change can finish while a host is down.
+A rollback may stop a task as long as another slot keeps serving. Updates and rollbacks finish without the *vacant* slots,
+which do not serve and fit no node (`is_slot_vacant`). So they can finish while a host is down.
 
 The slots of one drained node do not block each other, or a node with two replicas could never be emptied. But slots
 with volumes of their own leave it one after another. A host that shuts down waits only briefly, and only for tasks that
@@ -85,7 +86,9 @@ def is_slot_vacant(state: ServiceState, slot: Slot, *, in_rollback: bool) -> boo
 
 
 def _will_stay_down(state: ServiceState, task: Task) -> bool:
-    """Whether waiting will not make the task serve: it is stuck, or it is a global service's task on a node that is down."""
+    """Whether the task is not expected to start serving by itself.
+
+    That is so if it fits no node, is failing or has exited, or if it is a global service's task on a node that is down."""
     return is_stuck(task) or (not task.slot and state.node_condition(task) is NodeCondition.LOST)
 
 
@@ -107,7 +110,7 @@ class UnavailableSlot(NamedTuple):
 
 
 class BlockingSlot(NamedTuple):
-    """A slot that is out of service or changing, and so keeps a serving task of another slot from stopping."""
+    """A slot that keeps another slot's serving task from stopping, because it is down or its task is being replaced."""
 
     name: str
     is_lasting: bool  # the block will not end without a user's help
@@ -176,7 +179,9 @@ class DisruptionBudget:
         )
 
     def _blocking_quorum_members(self, task: Task) -> list[BlockingSlot]:
-        """The other members of the task's quorum that block its stop, because they are unhealthy or have only just changed."""
+        """The other members of the task's quorum that keep it from stopping.
+
+        A member does so if it is being replaced or has only just been, or if it is unhealthy and the majority needs it."""
         state, member_health = self.state, self.member_health()
         if not serves_on_live_node(state, task) or task.canary:
             return []
@@ -195,9 +200,9 @@ class DisruptionBudget:
         ]
 
     def _blocking_slots_with_volumes(self, task: Task) -> list[BlockingSlot]:
-        """The other slots that must finish changing before this task may leave its drained node.
+        """The other slots whose tasks are being replaced or moved, if this task must wait for them to leave its drained node.
 
-        This applies only if each slot has volumes of its own."""
+        Empty unless each slot has volumes of its own, and these other slots use up the update's parallelism."""
         state = self.state
         is_limited = self._stops_one_slot_at_a_time and self._is_limited_by_parallelism(task)
         if not is_limited or state.is_shutting_down(task):
@@ -234,8 +239,8 @@ class DisruptionBudget:
     def _is_limited_by_parallelism(self, task: Task) -> bool:
         """Whether the update's parallelism limits when this task may stop.
 
-        It does for a serving task, except in a job, a canary or a service that updates all at once. It does not if the task
-        was rejected for too many 5xx responses, or if its volume is moving."""
+        The limit applies only to serving tasks. Exempt are the tasks of jobs, canaries and services that update all at once,
+        tasks that were rejected for too many 5xx responses, and tasks whose volume is moving."""
         state, service = self.state, self.state.service
         if is_job(service.spec) or active_update_config(service).all_at_once:
             return False
@@ -336,7 +341,8 @@ def find_lasting_block(snapshot: Snapshot, service: Service, now: float) -> Last
                 )
             command = advice_to_set_parallelism(snapshot, service, len(blocking) + 1)
             return LastingBlock(
-                reason, f"repair {stuck} first. To accept that fewer replicas serve, perhaps none: {command}"
+                reason,
+                f"repair {stuck} first. To accept that fewer replicas or none serve, raise the parallelism: {command}",
             )
     return None
 
@@ -372,4 +378,7 @@ def quorum_repair_advice(state: ServiceState, missing: str) -> str:
         parallelism if in_rollback else None,
         service.spec.name,
     )
-    return f"repair {missing} first. To accept an outage of the quorum, turn its label off, and on again afterwards: {command}"
+    return (
+        f"repair {missing} first. To accept an outage of the quorum, set the service's label {QUORUM_LABEL} to false, "
+        f"and restore the label afterwards: {command}"
+    )

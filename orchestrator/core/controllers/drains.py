@@ -76,7 +76,7 @@ def find_drain_block(
         anyway = f"Repair {missed} before you shut its host down. To stop it anyway, {stop}"
     return LastingBlock(
         f"the drain of {snapshot.nodes.name_of(task.node_id)} leaves {name_of_task(task)} running, because {why}",
-        f"it moves by itself when its successor can start. {anyway}",
+        f"the task stops by itself as soon as its successor can start on another node. {anyway}",
     )
 
 

@@ -124,11 +124,11 @@ class ReadinessPlanner:
 
     @cached_property
     def _ports_in_original_stack(self) -> list[int]:
-        """The ports that this service's task must open in a rehearsal, which tries a release on a clone of the stack.
+        """If this service is part of a rehearsal, the ports that its counterpart in the original stack has open.
 
-        These are the ports that the same service has open in the original stack. The clone's first task must open them
-        too, so that no migration runs against a database that is still recovering. Empty outside a rehearsal, and if
-        the service has a readiness check."""
+        A rehearsal tries a release on a clone of the stack. The clone's first task must open the same ports, so that no
+        migration runs against a database that is still recovering. Empty outside a rehearsal, and if the service has a
+        readiness check."""
         name, stack = self.service.spec.name, self.service.spec.labels.get(STACK_LABEL, "")
         clone = stack_named(self.snapshot, stack).copy
         if not clone.rehearsal_id or self._has_readiness_check:

@@ -1,8 +1,8 @@
 """Says how many tasks a service should be running, by what its user asked for. Pure.
 
-A mode's `desired_task_count` says what the controllers work towards, and that shrinks in some outages: a task exits
-with 0 and is not restarted, a global service loses its last node, or a restore stops the service. The expected number
-stays. So progress, findings, metrics and forecasts compare what runs with this one.
+The number of tasks that the controllers keep running falls in some outages: a task exits with 0 and is not restarted, a
+global service loses its last node, or a restore stops the service. The expected number does not fall then. So progress
+reports, findings, metrics and forecasts compare the running tasks with the expected number, not with `desired_task_count`.
 
 The expected number falls only if the user stops, scales or removes the service, or if tasks finish that are meant to
 finish.

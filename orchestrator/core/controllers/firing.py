@@ -1,7 +1,7 @@
 """Decides whether an alert fires, from the history that Prometheus has of its expression. Pure.
 
-An expression *holds* while it yields any series. So an alert is one state, whichever tasks its series come from. A history
-has no entry for the times at which Prometheus scraped nothing, and these times count neither for an alert nor against it.
+An expression *holds* while it yields any series. So an alert fires or resolves as a whole, and not once for each task's series.
+A history has no entry for the times at which Prometheus scraped nothing, so such a gap neither starts nor resolves an alert.
 """
 
 from collections.abc import Mapping

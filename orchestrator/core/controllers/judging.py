@@ -1,9 +1,9 @@
 """Passes or fails the new tasks of an update or canary by the 5xx responses that the proxies count for them. Pure.
 
 New tasks fail if their rate is *clearly higher* than that of the old revisions, and if chance cannot explain the
-difference. Both are measured over the same seconds, so an outage or a client that hits both changes nothing. If no old
-task is left, the old rate is that of the last minutes. `manager.judge` fetches the response counts from the proxies and
-stores the verdicts.
+difference. Both rates are measured over the same seconds, so errors that hit old and new tasks alike, as in an outage, fail
+no task. If no old task is left, the old rate is that of the last minutes. `manager.judge` fetches the response counts from
+the proxies and stores the verdicts.
 
 A *routed* service, or *site*, is one with domains. A quiet site gets too few requests in the monitor period to rule out
 chance. If many of them fail, the new tasks are *suspects*, and their verdict waits for more requests.
@@ -125,9 +125,10 @@ def due_error_rate_check(snapshot: Snapshot, service: Service, now: float) -> Er
 def _may_errors_have_other_cause(snapshot: Snapshot, service: Service, front_id: str, now: float) -> bool:
     """Whether a restart elsewhere in the stack may explain the new tasks' 5xx responses.
 
-    Old tasks with open connections may not notice that restart, so comparing with them proves nothing. `front_id` is
-    the routed service, such as nginx, through which requests reach this one. Its errors may also come from an earlier
-    outage, or from a moment when another backend's connections move."""
+    Old tasks with open connections may not notice that restart, so comparing with them proves nothing. `front_id` is the
+    frontend, such as nginx, through which requests reach this service, or empty. With a frontend, the result is also True
+    if no 5xx rate of the frontend was recorded before the update, if another service of the stack is being updated, or if
+    the stack is recovering from a lost host."""
     stack, began = services_in_same_stack(snapshot, service), seconds_of(service.update_status.started_at)
     others = [each for each in stack if each.id != service.id]
     if not front_id:
@@ -162,9 +163,10 @@ def _revisions_rejected_for_errors(snapshot: Snapshot, service: Service, serving
 
 
 def nodes_of_other_services_in_stack(snapshot: Snapshot, trial: ErrorRateCheck, now: float) -> list[Node]:
-    """The nodes that run the stack's other services, such as its database. Their failure would look like a bad release.
+    """The nodes that run the stack's other services, such as its database, including nodes that have only just gone down.
 
-    Healthy old tasks do not rule out such a failure, because their connections may lead to other nodes."""
+    The failure of such a node would look like a bad release. Healthy old tasks do not rule it out, because their connections
+    may lead to other nodes."""
     stack = (snapshot.services.get(trial.service_id) or Service()).spec.labels.get(STACK_LABEL)
     if not stack:
         return []
@@ -185,8 +187,8 @@ def nodes_of_other_services_in_stack(snapshot: Snapshot, trial: ErrorRateCheck, 
 def error_rate_failures(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> dict[str, str]:
     """Maps the id of each new task with too many 5xx responses to the reason in words.
 
-    A task fails if its own rate is clearly too high. It also fails if that is true of the whole revision, and its own
-    rate exceeds the old one."""
+    A task fails if its own 5xx rate is higher than the old tasks' rate by more than chance can explain. If the combined rate
+    of all new tasks is that high, each task fails whose own rate exceeds the old rate by a margin (`exceeds_by_margin`)."""
     if trial.is_disturbed:
         return {}
     if trial.front_id:
@@ -221,12 +223,13 @@ def _failures_by_frontend_errors(trial: ErrorRateCheck, traffic: TimeWindows[Ser
     if not (lasts and is_new and during.is_clearly_above(usual)):
         return {}
     return {
-        task.id: f"5xx responses of the site: {during} with the new revision, {usual} before" for task in trial.tasks
+        task.id: f"5xx responses of the frontend that calls this service: {during} with the new revision, {usual} before"
+        for task in trial.tasks
     }
 
 
 def _task_ids_needing_more_requests(trial: ErrorRateCheck, traffic: TimeWindows[ServiceTraffic]) -> frozenset[str]:
-    """The ids of the new tasks that may not pass yet: many of their requests fail, but too few to rule out chance.
+    """The ids of the new tasks that may not pass yet: a large share of their requests fail, but chance may explain that.
 
     Only the errors of tasks without a verdict are considered."""
 

@@ -44,9 +44,9 @@ class StateStopwatch:
     _seen: dict[str, tuple[Hashable, float]] = field(default_factory=dict)  # by id: the state, and since when
 
     def elapsed(self, id_: str, state: Hashable, steady: float) -> float:
-        """The seconds for which the object has been in this state.
+        """Records the object's state, and returns the seconds for which the object has been in that state.
 
-        `steady` is the monotonic time. The state None is not timed."""
+        `steady` is the monotonic time. If `state` is None, this forgets the object and returns 0."""
         if state is None:
             self._seen.pop(id_, None)
             return 0.0
@@ -64,7 +64,7 @@ class TaskLeases:
     _with_writers: set[str] = field(default_factory=set)  # the nodes where a sole writer has a lease
 
     def touch(self, node_ids: Iterable[str]) -> None:
-        """Marks nodes for the next step. Call this when the nodes, or their tasks with leases, have changed."""
+        """Makes the next `step` check the leases on these nodes. Call this when a node or a task with a lease has changed."""
         self._due.update(dict.fromkeys(filter(None, node_ids), 0.0))
 
     def touch_sole_writers(self) -> None:

@@ -113,7 +113,7 @@ class ControlLoop:
                     error = failure
                 else:
                     return True
-            log.warning("cannot store changes of tasks for now, so scheduling waits; will try again: %s", error)
+            log.warning("cannot write to the Raft log, so no tasks are scheduled until a retry succeeds: %s", error)
             await asyncio.sleep(self.retry_delay)  # no event signals that there is room again
             if not unsure:
                 return self.transactions.may_write()

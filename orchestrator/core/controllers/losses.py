@@ -61,8 +61,9 @@ class ReplacementBudget:
     _losses: dict[tuple[str, str], set[float]] = field(default_factory=dict)  # node and run of its agent → recent times
 
     def refresh_from_lost_nodes(self, snapshot: Snapshot, now: float) -> None:
-        """Sets the limit on replacements from the number of lost nodes, refills the tokens, and records which nodes are down.
+        """Limits or pauses replacements according to the number of lost nodes, and refills the tokens.
 
+        Also records when each node stopped sending heartbeats, for `is_flapping`.
         Called before each round of the control loop. `now` is the wall-clock time."""
         down, ready = (
             len(snapshot.nodes.ids_in_state(NODE_STATE_DOWN)),
@@ -95,7 +96,7 @@ class ReplacementBudget:
         return True
 
     def next_token_at(self) -> float:
-        """The wall-clock time at which the next task of a lost node may be replaced."""
+        """The wall-clock time at which to call `try_take_token` again, after it has refused a replacement."""
         if self.filled_at < self.held_until:
             return min(self.held_until, self.filled_at + STRAGGLER_GRACE_PERIOD)  # most nodes may return meanwhile
         return self.filled_at + max(0.05, (1 - self.tokens) / self.rate)

@@ -2,10 +2,10 @@
 
 A *quorum* is a group of slots, its *members*, that works only while a majority is healthy, as in etcd.
 
-Planned work stops one member at a time, and a healthy one only if a healthy majority remains. A member is *changing*
-from the moment when it has to stop until its successor has served for a while. Meanwhile no other member may stop. A
-member that is neither healthy nor changing is *broken*: it blocks the others only if the majority needs it. A member
-that is not healthy may always stop.
+Planned work, such as an update or a drain, stops one member at a time, and a healthy one only if a healthy majority remains.
+A member is *changing* from the moment when its task has to stop until its new task has served for a while. Meanwhile no
+other healthy member may stop. A member that is neither healthy nor changing blocks the others only if they would lack a
+majority without it. A member that is not healthy may always stop.
 
 The rule reads only the store, so a new leader continues the work of the old one.
 """
@@ -64,9 +64,9 @@ def would_lack_majority(member_health: Sequence[MemberHealth], stopping: Collect
 
 
 def health_of_members(state: ServiceState) -> list[MemberHealth]:
-    """The health of each slot of the service, and of the other services in its quorum.
+    """The health of each member of the service's quorum, including the members that belong to other services.
 
-    Empty unless the service belongs to a quorum, or has a volume for each slot."""
+    If a service is in no quorum but has a volume for each slot, its own slots are the members. Otherwise the list is empty."""
     found: list[MemberHealth] = []
     for service in services_replicating_data_of(state.snapshot, state.service):
         revision = state.snapshot.revisions[service.revision_id]
@@ -88,8 +88,9 @@ def _member_health(state: ServiceState, member: QuorumMember, slots: int) -> Mem
 
 
 def _is_replacement_under_way(state: ServiceState, member: QuorumMember) -> bool:
-    """Whether the member's old task is stopping, its volumes are moving, or its new task is starting without
-    trouble."""
+    """Whether the member's old task is stopping, its volumes are moving, or its new task is starting.
+
+    A new task is ignored if it has an error, fits no node, replaces a failed task, or is on a node that is down or removed."""
     wanted = [task for task in member.tasks if is_wanted(task)]
     if any(not is_wanted(task) and not state.has_released_slot(task) for task in member.tasks):
         return True
@@ -109,9 +110,10 @@ def _volume_homes_of_member(state: ServiceState, member: QuorumMember) -> list[t
 
 
 def _member_blocks_others_until(state: ServiceState, member: QuorumMember) -> float:
-    """The wall-clock time until which a quorum's member that has just stopped, moved or started blocks the others.
+    """The wall-clock time until which no other member may stop, because this one has just stopped, moved or started.
 
-    A task of a new version also blocks them until its monitor period is over, so that a bad one stops at the first member."""
+    After an update of this member, the others also wait for the update's delay and monitor period. So a faulty version
+    reaches only one member."""
     service, config, task = state.service, active_update_config(state.service), member.serving
     stopped = (each for each in member.tasks if each.status.state == types.TASK_STATE_SHUTDOWN and has_run(each))
     steps = [

@@ -11,7 +11,8 @@ the stored step with new keys.
 The wait for a live node has no timeout, because the next step would cut it off while it runs tasks.
 
 A missing key keeps new tasks away from a node, but stops no running task. Otherwise turning encryption on would replace all
-tasks. Requests avoid a node's tasks only once it reports that it cannot encrypt, because all nodes lack a key at first.
+tasks. A missing key does not keep traffic away from a node's tasks either, because all nodes lack a key at first. Traffic
+avoids them only once the node reports that it cannot encrypt.
 """
 
 from collections.abc import Iterable
@@ -52,7 +53,7 @@ def maintain_mesh(snapshot: Snapshot, now: float) -> Decision:
 
 
 def nodes_behind_in_key_rotation(mesh: Mesh, nodes: Iterable[Node]) -> list[Node]:
-    """The live nodes that have not applied the current step of the key rotation. It waits for them without a timeout."""
+    """The nodes for which the key rotation waits, because they take part in it and have not applied its current step."""
     return [node for node in nodes if _takes_part_in_rotation(node) and node.description.mesh.step != mesh.step]
 
 
@@ -74,9 +75,9 @@ def node_fields_for_mesh(node: object) -> tuple[object, ...] | None:
 
 
 def _takes_part_in_rotation(node: Node) -> bool:
-    """Whether the node takes part in the rotation of keys.
+    """Whether a key rotation must wait for this node: it is not down, and reports a WireGuard status with a key or no error.
 
-    A node with an error takes part as long as it has a key, because the rotation would end its connections."""
+    A node with both a key and an error is included, because a rotation without it would end its connections."""
     status = node.description.mesh
     can_encrypt = node.description.HasField("mesh") and (bool(status.peer.keys) or not status.error)
     return can_encrypt and node.status.state != NODE_STATE_DOWN

@@ -1,4 +1,4 @@
-"""Begins the moves of tasks to other nodes that rebalancing planned. Each move creates another task in the same slot."""
+"""Moves tasks to other nodes, as planned by `rebalancing`. A move begins with a new task in the same slot on the other node."""
 
 from collections.abc import Callable, Iterable
 

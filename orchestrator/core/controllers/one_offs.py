@@ -1,7 +1,7 @@
 """Removes the one-off jobs that `service run` has created, if their clients went away without removing them.
 
 The managers need not watch the client: the task's node notices that the client is gone, and stops the task. So the
-command also continues while the swarm has no leader."""
+job's command keeps running even while the swarm has no leader."""
 
 from swarm.basics.clock import seconds_of
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Service

@@ -136,13 +136,15 @@ def time_to_drop_successor(state: ServiceState, successor: Task, old: Task) -> f
 
 
 def _node_state_since(state: ServiceState, task: Task) -> float:
-    """When the task's node went down or returned. 0 if that is in the future, because a clock was wrong."""
+    """The wall-clock time at which the task's node last went down or returned.
+
+    0 if that time is more than `JOB_WAIT` in the future, because a clock was wrong."""
     since = seconds_of(state.snapshot.nodes[task.node_id].status.since)
     return since if since <= state.now + JOB_WAIT else 0.0
 
 
 def _may_stay_on_node(state: ServiceState, task: Task) -> bool:
-    """Whether the task has started, and has no reason to leave its node other than an outage."""
+    """Whether the task has started, and has no reason to leave its node other than an outage. False for a global task."""
     if not task.slot or not is_live(task) or task.status.state < TASK_STATE_STARTING:
         return False
     node = state.snapshot.nodes[task.node_id]

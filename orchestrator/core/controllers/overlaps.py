@@ -1,8 +1,8 @@
 """Decides whether a slot's next task may start while its old tasks are still stopping. Pure.
 
 A worker may use a long grace period to finish its job. If the service's order is start-first, its slot has two tasks in each
-update anyway. So a restart, a drain or a rollback starts the next task beside the stopping ones. An update still waits for
-them, which keeps a series of releases from piling them up.
+update anyway. So a restart, a drain or a rollback starts the next task beside the stopping ones. An update still waits until
+the stopping tasks have exited. Otherwise several updates in a row would leave more and more of them.
 
 The next task always waits in a job, in a service with data, in a singleton (which must never run twice), and in a quorum
 such as etcd.

@@ -1,4 +1,6 @@
-"""Measures the progress of one command's or release's change of a service, although others may change the service too."""
+"""Measures the progress of the change that one command or release has made to a service.
+
+Other users may change the same service meanwhile, and their changes may replace this one."""
 
 from swarm.v1.control_pb2 import OUTCOME_OVERTAKEN, OUTCOME_ROLLED_BACK
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, UpdateStatus

@@ -1,8 +1,8 @@
 """Limits how many tasks of a service are replaced at the same time.
 
 A *prepared* task waits in the state READY until the old task of its slot has stopped. During that handover, the slot
-has no serving task. Several may be ready at the same moment, for example when a registry is back or a node has room
-again. `HandoverLimiter` keeps them from taking over all at once.
+has no serving task. Many tasks may reach READY at the same moment, for example when a registry is back or a node has room
+again. `HandoverLimiter` keeps their slots from stopping the old tasks all at once.
 """
 
 from collections.abc import Sequence
@@ -65,9 +65,9 @@ class HandoverLimiter:
     def try_reserve_handover(self, old: Task, new: Task) -> bool:
         """Returns whether `old` may stop now, so that `new` can start. If so, later calls treat the slot as in handover.
 
-        With a new spec, as many slots change at the same time as the update allows. With the same spec, for example
-        after a drain, one slot has to keep serving. If a later update has superseded `new`, the old task serves until
-        that update reaches the slot."""
+        If `new` has a new spec, the update's parallelism limits the number of handovers at the same time. If it has the
+        same spec, for example after a drain, one of several slots has to keep serving. If a later update has superseded
+        `new`, the old task serves until that update replaces `new` or is paused."""
         is_dirty = self.state.is_outdated
         is_superseded = is_dirty(new) and (old.revision_id, old.sidecars) != (new.revision_id, new.sidecars)
         if is_superseded and not is_paused(self.state.service):

@@ -1,9 +1,9 @@
 """Remembers for which times of its cron schedule a job has run, so that none runs again after the clock was set back.
 Pure.
 
-Consecutive times are stored as one *period*. If there are too many periods, the two nearest are merged. The times between
-them then seem to have run, but they were missed anyway. If a wrong clock has jumped far ahead, that long gap is not merged,
-so the job still runs in it after the clock is corrected.
+Consecutive times are stored as one *period*. If there are too many periods, the two with the shortest gap are merged. The
+missed times in that gap are then recorded as if the job had run. A clock that wrongly jumps far ahead leaves a long gap.
+Shorter gaps are merged first, so the job still runs at the times in the long gap after the clock is corrected.
 """
 
 from itertools import pairwise

@@ -134,9 +134,9 @@ class TaskCounter:
         return [task for task in tasks if task.status.state == TASK_STATE_RUNNING and task.node_id not in lost]
 
     def problem(self, service: Service) -> str:
-        """Why one of the service's tasks does not run, from its own status or that of its predecessor.
+        """Says why one of the service's tasks does not run. Empty if no task reports a problem.
 
-        Empty if no task reports a problem."""
+        The reason comes from the task's status, or from the status of a failed task that it replaces."""
         troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.with_problems(service.id), key=_newest_first_sort_key)
         # A later run of a job supersedes the problems of earlier ones.
         keys = None if troubled and service.runs else set(map(slot_key, troubled))
@@ -175,7 +175,9 @@ def _problem_of_task(task: Task) -> str:
 
 @dataclass
 class RolloutProgress:
-    """The progress of a service and the outcome of its last change. The lists contain the newest task of each slot."""
+    """The progress of a service and the outcome of its last change.
+
+    The newest task of each slot is in one of the lists. `arrived` has the tasks of the slots that have converged."""
 
     outcome: Outcome.ValueType = OUTCOME_UNSPECIFIED
     message: str = ""  # describes the outcome, or what blocks the service
@@ -297,9 +299,9 @@ def _outcome_and_message(
 
 
 def _tasks_of_vacant_slots(snapshot: Snapshot, service: Service, now: float, *, in_rollback: bool) -> list[Task]:
-    """The newest task of each vacant slot: one that does not serve, fits no node, and that the change does not wait for.
+    """The newest task of each vacant slot. Such a slot does not serve and fits no node, and the change does not wait for it.
 
-    Empty for a job, and if all slots are vacant, because then the change must wait for them."""
+    Empty for a job. Also empty if all slots are vacant, because then the change must wait for them."""
     state = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
     slots = mode_of(service).awaited_slots(state, state.slots()) or ()
     found = [slot.newest for slot in slots if is_slot_vacant(state, slot, in_rollback=in_rollback)]
@@ -307,7 +309,9 @@ def _tasks_of_vacant_slots(snapshot: Snapshot, service: Service, now: float, *, 
 
 
 def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutProgress:
-    """The progress of a service's canary. It has converged when its tasks have passed the monitor period."""
+    """The progress of a service's canary, the tasks that try out a new version beside the current one.
+
+    The canary has converged when its tasks have passed the monitor period, and no check of alerts is outstanding."""
     name, progress = service.spec.name, RolloutProgress()
     state = canary_as_service(ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now))
     if state is None and has_completed_automatic_rollback(service):
@@ -315,7 +319,9 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
             OUTCOME_ROLLED_BACK, f"the canary of service {name} was rolled back: {service.update_status.reason}"
         )
     if state is None or service.removing:
-        return RolloutProgress(OUTCOME_FAILED, f"the canary of service {name} was ended by another command")
+        return RolloutProgress(
+            OUTCOME_FAILED, f"the canary of service {name} no longer exists, because another command has ended it"
+        )
     mode = mode_of(service)
     slots = mode.awaited_slots(state, state.slots()) or ()
     for slot in slots:
@@ -365,10 +371,14 @@ def _describe_global_service_without_node(state: ServiceState) -> str:
 
 def _describe_next_run(snapshot: Snapshot, service: Service, now: float) -> str:
     if is_isolated(snapshot.cluster):
-        return f"follows its schedule after `{swarmctl('swarm resume')}`"
+        return f"does not run on schedule while this restored swarm is isolated; to end that, run `{swarmctl('swarm resume')}`"
     schedule = service.spec.schedule
     at = next_firing(schedule.cron, schedule.time_zone, now)
-    return "never runs again" if at is None else f"runs next at {show_time(at, schedule.time_zone)}"
+    return (
+        "will not run again, because no future time matches its schedule"
+        if at is None
+        else f"runs next at {show_time(at, schedule.time_zone)}"
+    )
 
 
 def _progress_list_for_slot(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
@@ -440,16 +450,16 @@ def _outcome_while_awaiting_dependency(state: ServiceState) -> tuple[Outcome.Val
     found = _measure_service(state.snapshot, other, other.update_status if was_requested else UpdateStatus(), state.now)
     if found.outcome in (OUTCOME_UNSPECIFIED, OUTCOME_CONVERGED):
         return OUTCOME_UNSPECIFIED, f"waiting until service {describe_dependency_condition(missing)}"
-    return OUTCOME_FAILED, f"service {state.service.spec.name} waits because {found.message}"
+    return OUTCOME_FAILED, f"service {state.service.spec.name} waits for a dependency that has failed: {found.message}"
 
 
 def _describe_ended_tasks(tasks: Sequence[Task]) -> str:
-    """Says how many tasks have ended, for example `2 tasks ran to the end, 1 task running`. Empty if none ended."""
+    """Says how many tasks have ended, for example `2 tasks completed successfully, 1 task running`. Empty if none ended."""
     completed = sum(map(is_ended, tasks))
     running = len(tasks) - completed
     if not completed:
         return ""
-    return f"{_format_task_count(completed)} ran to the end" + (
+    return f"{_format_task_count(completed)} completed successfully" + (
         f", {_format_task_count(running)} running" if running else ""
     )
 

@@ -5,10 +5,14 @@ its node was removed from the swarm. If a service is removed while a node is dow
 Their desired state is REMOVE until the node returns or is removed.
 
 A service that is stopped or has no replicas keeps its last tasks. So their logs can be read, and new tasks return to
-the nodes with their volumes. For the same reason each slot keeps the last task that ran, however many have failed to
-start since, and the tasks that show where its data is, even if the service no longer has that slot. Slots also keep the
-last task that was ready (it shows whether the service is a database), the last that wrote data (it shows which version has
-opened the data), and the last that had a volume snapshot (a rollback can restore that).
+the nodes with their volumes.
+
+A slot keeps these tasks even beyond the task history limit:
+
+* the last task that ran, however many have failed to start since;
+* the tasks that record which nodes have the slot's data, even if the service no longer has that slot;
+* if the service may keep data: the last task that was ready (it shows whether the service is a database), the last that
+  wrote data (it shows which version has opened the data), and the last with a volume snapshot that a rollback can restore.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -94,7 +98,9 @@ def _removable_tasks(snapshot: Snapshot, service: Service, tasks: tuple[Task, ..
 
 
 def _service_has_slot(service: Service, tasks: Sequence[Task], *, is_idle: bool) -> bool:
-    """Whether the service still has the slot of these tasks."""
+    """Whether the slot of these tasks still exists: it has a task that should run, or the job still records its run.
+
+    `is_idle` says that no task of the service should run. Such a service keeps all its slots, except those of job runs."""
     if any(map(is_wanted, tasks)) or any(run.number == tasks[0].run for run in service.runs):
         return True
     return is_idle and not tasks[0].run
@@ -141,10 +147,10 @@ def _ids_of_tasks_recording_data_location(snapshot: Snapshot, service: Service, 
 
 
 def _is_needed_to_locate_volume(snapshot: Snapshot, inherited: anonymous.InheritedVolume) -> bool:
-    """Whether an old task must stay in the store, because its status is the record of an anonymous volume.
+    """Whether the old task `inherited.holder` must stay in the store, because its status records an anonymous volume.
 
-    The task stays while its own node is in the swarm. If the volume has moved to another node, a stopped task also
-    stays while that node is in the swarm."""
+    The task stays while its node is in the swarm. Once it has certainly stopped, it also stays while the volume's current
+    node is in the swarm; the volume may have moved there."""
     has_moved = inherited.node_id in snapshot.nodes and is_confirmed_stopped(inherited.holder)
     return has_moved or inherited.holder.node_id in snapshot.nodes
 

@@ -62,7 +62,9 @@ class Move(NamedTuple):
 
 @dataclass
 class MovePlan:
-    """Planned moves. The parallelism of each service's updates allows those in `begin` now; those in `later` must wait."""
+    """The planned moves of tasks. Those in `begin` may start now.
+
+    Those in `later` must wait, because of the service's update parallelism or because a quorum moves one member at a time."""
 
     begin: list[Move] = field(default_factory=list)
     later: list[Move] = field(default_factory=list)
@@ -73,10 +75,10 @@ class MovePlan:
 def plan_moves(
     snapshot: Snapshot, services: Iterable[Service], now: float, *, with_volumes: Collection[str] = ()
 ) -> MovePlan:
-    """Plans moves of tasks to other nodes until no further one would make the load more even.
+    """Plans moves of tasks to other nodes until no further move would make the load more even.
 
-    `now` is the wall-clock time. `with_volumes` has the ids of the services whose slots may also move with their
-    volumes, so that they do not share a node or zone."""
+    `now` is the wall-clock time. `with_volumes` has the ids of the services whose tasks may move together with their volumes.
+    Such a task moves only to get away from the node or zone of another task that replicates the same data."""
     services = list(services)
     tallies = _node_loads_after_replacements(snapshot)
     plan = MovePlan()
@@ -109,9 +111,9 @@ def plan_moves_off_current_nodes(snapshot: Snapshot, tasks: Sequence[Task], now:
 
 
 def _node_loads_after_replacements(snapshot: Snapshot) -> dict[str, NodeTally]:
-    """What each node will run when the current replacements have finished, by node id.
+    """The tasks and reservations of each node once the task replacements in progress have finished, by node id.
 
-    Of several live tasks in a slot, only the newest is counted."""
+    If a slot has several live tasks, only the newest is included in the task counts."""
     tallies = {node.id: tally_node(snapshot, node) for node in snapshot.nodes}
     for service in snapshot.services:
         for _, tasks in snapshot.tasks.slots(service.id):
@@ -172,7 +174,10 @@ def _plan_quorum_spread(
         may_begin = not (number or is_moving or needed)
         (plan.begin if may_begin else plan.later).append(Move(found.task, found.node_id, found.has_volumes))
         if not number and (missing := [each.member.name for each in needed if not each.is_changing]):
-            plan.holds.append(f"{found.member.name} does not move while {missing[0]} does not serve; repair that first")
+            plan.holds.append(
+                f"{found.member.name} cannot move to another node while {missing[0]} does not serve, "
+                f"because their quorum would lose its majority; repair {missing[0]} first"
+            )
 
 
 def _subtract_task(tallies: dict[str, NodeTally], task: Task) -> None:
@@ -240,10 +245,13 @@ class _MovableService:
         )
 
     def describe_blocked_moves(self, snapshot: Snapshot) -> str:
-        """Tells the user which task that does not serve blocks the service's moves, and what to do."""
+        """A warning that names a task which is not healthy and so blocks the service's moves, with the remedies."""
         name = self.service.spec.name
         command = advice_to_set_parallelism(snapshot, self.service, len(self.missing) + 1)
-        return f"no task of {name} moves while {name_of_task(self.missing[0])} does not serve; repair it, or: {command}"
+        return (
+            f"no task of {name} can move to another node while {name_of_task(self.missing[0])} does not serve; "
+            f"repair that task, or let more tasks be replaced at once: {command}"
+        )
 
     def best_move(self, *, own: bool) -> Move | None:
         """The move that evens out the load most, or None if none helps.

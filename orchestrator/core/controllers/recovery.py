@@ -1,8 +1,8 @@
-"""Says until when a stack's errors may have another cause than a new version. Pure.
+"""Computes when a stack has recovered from a disruption, so that earlier errors are not blamed on a new version. Pure.
 
-There are two such causes: a host is lost or returns, or a service has no serving task because its old one had to stop
-first. Callers then need some time to notice that their connections are dead, and to open new ones. A crashed task is never
-such a cause.
+There are two kinds of disruption: a host is lost or returns, or a service has no serving task because its old task had to
+stop before the new one started. The service's clients then need some time to notice that their connections are dead, and to
+open new ones. The crash of a task is not a disruption in this sense, so it excuses no errors.
 """
 
 from collections.abc import Iterable, Sequence
@@ -41,8 +41,9 @@ def recovered_from_restarts_at(snapshot: Snapshot, services: Iterable[Service], 
 
 
 def nodes_with_serving_tasks(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]:
-    """The nodes with serving tasks of these services. If one has failed unnoticed, the errors would be blamed on a new
-    version."""
+    """The nodes that run serving tasks of these services and are not marked as down.
+
+    Check that they still answer before failing an update, or the errors from a dead node are blamed on the new version."""
     ids = {task.node_id for service in services for task in snapshot.tasks.of_service(service.id) if is_serving(task)}
     return [node for node in map(snapshot.nodes.get, sorted(ids)) if node and node.status.state != NODE_STATE_DOWN]
 

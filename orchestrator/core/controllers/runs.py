@@ -4,8 +4,9 @@ One transaction writes a new run into its service, creates the run's first tasks
 has been handled. So no planned run starts twice, even if the leader changes or the managers' clocks differ. If a clock was
 ahead and is corrected, that time is set back too. The module `planned_times` then keeps the same runs from starting again.
 
-A planned run starts at its time or as soon as possible after it, at most `catch_up` late. The concurrency policy decides what
-happens if an earlier run has not ended:
+A *planned* run is one that the job's cron schedule calls for. It starts on time or as soon as possible afterwards, unless it
+is later than the schedule's `catch_up` period allows. The concurrency policy decides what happens if an earlier run has not
+ended:
 
 * forbid: the new run waits until the earlier one has ended.
 * allow: the runs run concurrently.
@@ -76,10 +77,10 @@ def active_job_task(snapshot: Snapshot, service: Service) -> Task | None:
 
 
 def runs_accepting_new_tasks(service: Service) -> list[JobRun]:
-    """The runs of a job that may get new tasks.
+    """The runs of a job that may get new tasks: those that have neither ended nor been replaced.
 
-    A job without a schedule keeps its last run open. That run continues if the job gets more replicas or the swarm more
-    nodes."""
+    For a job without a schedule, this includes its last run even after it has ended, unless it was skipped. That run
+    continues if the job gets more replicas or the swarm more nodes."""
     last = 0 if has_cron_schedule(service) or not service.runs or service.runs[-1].skipped else service.runs[-1].number
     return [run for run in service.runs if not run.replaced and (run.number == last or not run.HasField("ended_at"))]
 
@@ -87,7 +88,7 @@ def runs_accepting_new_tasks(service: Service) -> list[JobRun]:
 def is_run_requested(state: ServiceState) -> bool:
     """Whether a user requested a run that has not started yet.
 
-    Users do this by creating or changing a job. For a scheduled job they use `--force`."""
+    For a job without a schedule, creating or changing the job requests a run. For a scheduled job, only `--force` does."""
     last = last_run(state.service)
     if has_cron_schedule(state.service):
         ran = state.snapshot.revisions.get(last.revision_id) if last is not None else None
@@ -123,10 +124,10 @@ def _revision_of_last_run(snapshot: Snapshot, service: Service) -> ServiceRevisi
 
 
 def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> UpdatedJob:
-    """Records which runs of a job have ended, and starts at most one new run. The next round starts further ones.
+    """Records which runs of a job have ended or timed out, and starts at most one new run. Later calls start further runs.
 
-    `ended` maps the number of each open run whose tasks are done to whether all of them completed. `keep` is the number
-    of ended runs to remember."""
+    `ended` has an entry for each run that accepts new tasks but has no work left. It maps the run's number to whether all
+    its tasks succeeded. `keep` is the number of ended runs that stay in the service's history."""
     service = copy_of(state.service)
     for run in runs_accepting_new_tasks(service):
         if run.number not in ended:
@@ -182,7 +183,9 @@ def _start_run(now: float, service: Service, planned: float | None, *, replaces:
 
 
 def _start_planned_run_if_due(state: ServiceState, service: Service) -> float | None:
-    """Starts the next planned run if it is due. Returns its time if that is still ahead, and None otherwise."""
+    """Starts the next planned run if it is due and the concurrency policy allows it. Skips runs that are too late.
+
+    Returns the wall-clock time of the next planned run if that run is not due yet, and None otherwise."""
     schedule, status, now = service.spec.schedule, service.schedule_status, state.now
     if (status.cron, status.time_zone) != (schedule.cron, schedule.time_zone):
         status.cron, status.time_zone = schedule.cron, schedule.time_zone

@@ -61,8 +61,9 @@ class ReplicaRecommendation(NamedTuple):
 def may_scale(snapshot: Snapshot, service: Service) -> bool:
     """Whether autoscaling may change the service's number of replicas now.
 
-    Autoscaling waits for an update, whose extra tasks would distort the metrics. But it continues once the update has
-    replaced all tasks and only waits for the stack's alerts. Otherwise a growing queue could fail a good version."""
+    Autoscaling pauses during an update, whose extra tasks would distort the metrics. It resumes once the update has replaced
+    all tasks and only watches whether an alert of the stack fires. Otherwise a queue could grow for lack of replicas, and
+    its alert would fail a good version."""
     if not is_autoscaled(service.spec) or service.removing or service.stopped:
         return False
     status = service.update_status
@@ -90,10 +91,11 @@ def services_in_same_rollout(snapshot: Snapshot, service: Service) -> list[Servi
 
 
 def scale_down_for_update(snapshot: Snapshot, service: Service) -> list[Change]:
-    """Lowers the count of an autoscaled service if its extra replicas block a release or an update.
+    """Lowers the replica count of an autoscaled service if the replicas above its minimum block a deployment.
 
-    Drops the replicas that fit no node, because the release would wait for them. Otherwise drops one replica if a pending
-    task of the release needs the resources that the replicas reserve."""
+    The deployment is an update of the service or a release of its stack. Replicas that fit no node are dropped, because the
+    deployment would wait for them. If there are none, one replica is dropped if a pending task of the deployment needs the
+    resources that the replicas reserve."""
     if not _is_above_minimum_replicas(service) or not (released := services_in_same_rollout(snapshot, service)):
         return []
     tasks = [each for each in snapshot.tasks.of_service(service.id) if not each.canary and not is_ended(each)]
@@ -102,7 +104,7 @@ def scale_down_for_update(snapshot: Snapshot, service: Service) -> list[Change]:
     if any(task.slot not in placed for task in wanted):
         drops_highest = service.spec.ordered or keeps_data(service.spec.task)
         changed.scaling.replicas = max(placed, default=0) if drops_highest else len(placed)
-        changed.scaling.reason = "the other replicas fit no node, and an update would wait for them"
+        changed.scaling.reason = "replicas that no node can run were removed, because they would block an update"
     elif all(task.slot in placed for task in tasks) and any(
         _do_tasks_block_placement(snapshot, wanted, each) for each in released
     ):
@@ -166,15 +168,19 @@ def _replicas_needed_per_target(
     if settings.expr:
         value, is_complete = (load.total.value, load.total.is_complete) if load.total else (0.0, False)
         needed = min(value / settings.target, MAX_REPLICAS)  # the quotient may be infinite
-        yield needed, is_complete, f"its expression yields {value:g}, at a target of {settings.target:g} per task"
+        yield (
+            needed,
+            is_complete,
+            f"the autoscaling expression yields {value:g}, at a target of {settings.target:g} per task",
+        )
 
 
 def recent_recommendations(
     service: Service, earlier: Sequence[ReplicaRecommendation], wish: ReplicaRecommendation
 ) -> list[ReplicaRecommendation]:
-    """The recommendations of the last `SCALE_DOWN_WINDOW` seconds and the new one, oldest first.
+    """The `earlier` recommendations of the last `SCALE_DOWN_WINDOW` seconds, oldest first, followed by the new one, `wish`.
 
-    If there is no earlier one, the current replica count takes its place."""
+    If no earlier recommendation is that recent, the list begins with one for the current replica count."""
     recent = [each for each in earlier if wish.at - each.at <= SCALE_DOWN_WINDOW]
     return [*(recent or [ReplicaRecommendation(wish.at, current_replicas(service))]), wish]
 

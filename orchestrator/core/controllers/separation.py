@@ -2,8 +2,9 @@
 
 A *quorum* is a group of slots, its *members*, that works only while a majority is healthy, as in etcd.
 
-Each move takes a healthy member to a node with fewer other members, or with as few in a zone that has fewer. So members never
-move in circles. Unlike other tasks, members also move with their volumes, but only if a user's command asks for it.
+Each move takes a healthy member to a node that runs fewer other members than its current node. If both nodes run equally
+many, the new node's zone must have fewer. So members never move in circles. Unlike other tasks, members also move with their
+volumes, but only if a user's command asks for it.
 """
 
 from collections.abc import Iterator, Sequence

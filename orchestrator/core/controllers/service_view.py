@@ -138,7 +138,7 @@ class ServiceState:
     def crash_watch_ends_at(self) -> float | None:
         """The wall-clock time until which an update waits to see whether its first new task crashes, or None.
 
-        This applies to tasks with neither a port nor a health check."""
+        An update waits like this only if the tasks have neither an open port nor a health check to show that they work."""
         return longer_monitoring_ends_at(self.snapshot, self.service, self.now)
 
     @cached_property
@@ -200,10 +200,10 @@ class ServiceState:
         return anonymous.path_with_inherited_data(self.snapshot, self.service)
 
     def why_stop_first(self, key: SlotKey) -> str:
-        """Why the slot's old task must stop before the next one starts.
+        """A message that says why the slot's old task must stop first: the next task may inherit its anonymous volume.
 
-        Empty unless the next task may have to inherit an anonymous volume. The slot's own tasks are checked first,
-        because their statuses show a write before the nodes' reports do."""
+        Empty if no task has written to such a volume. The slot's own tasks are checked before the whole service, because a
+        task's status shows a write sooner than its node's report does."""
         own = (
             each.volume.target for each in anonymous.anonymous_volumes_pinning_slot(self.snapshot, self.service, key)
         )
@@ -258,12 +258,12 @@ class ServiceState:
         return self.is_shutting_down(task) or is_one_off or has_low_priority(self.snapshot, task.service_name)
 
     def is_about_to_stop(self, task: Task) -> bool:
-        """Whether a serving task is about to stop: this round stops its slot, its host shuts down, or its volume moves."""
+        """Whether a serving task is about to stop: its slot is in `stopping`, its host shuts down, or its volume moves."""
         is_taken = slot_key(task) in self.stopping
         return is_taken or self.is_shutting_down(task) or self.node_condition(task) is NodeCondition.DATA_MOVING
 
     def _uses_outdated_volume(self, task: Task) -> bool:
-        """Whether the task must stop, because another node or a backup has newer or diverged files of one of its volumes."""
+        """Whether the task must stop, because another node or a backup has a newer or diverged copy of one of its volumes."""
         revision = (
             self.revision if task.revision_id == self.revision.id else self.snapshot.revisions.get(task.revision_id)
         )
@@ -406,7 +406,7 @@ class ServiceState:
 
 @dataclass
 class ServiceView(ServiceState):
-    """One service in one snapshot (`ServiceState`), plus what a controller needs to create tasks in one round."""
+    """A `ServiceState` that can also create tasks. It serves one *round*: a single reconciliation of the service."""
 
     new_id: Callable[[], str]
     budget: ReplacementBudget
@@ -426,9 +426,9 @@ class ServiceView(ServiceState):
     ) -> Create:
         """Returns the change that creates a task in a slot.
 
-        By default the task gets the current revisions of the service and its sidecars. With `revision_id`, it gets the
-        sidecars that the slot had with that revision. Set `opens_slot` if the service wants no other task in the slot,
-        for example after `service start`."""
+        By default the task gets the current revisions of the service and its sidecars. With `revision_id`, it gets that
+        revision, and the sidecar revisions of the slot's last task of that revision. Set `opens_slot` if the new task
+        replaces no other task, for example after `service start`."""
         run, slot = key if isinstance(key, tuple) else (0, key)
         task = copy_of(self._blank_task)
         task.id, task.desired_state = self.new_id(), desired

@@ -83,9 +83,9 @@ def _reconcile_service_and_tasks(view: ServiceView, agenda: Agenda) -> Decision:
 
 
 def _skip_connection_draining(service: Service, slots: list[Slot]) -> list[Update]:
-    """Makes the stopping tasks of an urgent rollback get their stop signal without waiting for their open connections.
+    """During an urgent rollback, marks the stopping tasks so that their stop signal does not wait for open connections.
 
-    A rollback is urgent if most requests fail. The callers of these tasks would otherwise keep failing."""
+    A rollback is urgent if most requests fail. Clients that stayed connected to these tasks would keep getting errors."""
     leaving = (task for slot in slots for task in slot.leaving) if is_urgent_rollback(service) else ()
     tasks = [
         copy_of(task) for task in leaving if task.revision_id != service.revision_id and not task.drops_connections
@@ -105,9 +105,9 @@ def _mark_interchangeable_tasks(view: ServiceView, slots: list[Slot]) -> list[Up
 def _copy_project_paths_to_tasks(service: Service, slots: list[Slot]) -> list[Update]:
     """Copies the service's project paths to its running tasks.
 
-    A *project path* is a path in the container where the Compose file bind-mounts part of the project's directory for
-    writing, and where the task has files from its image instead. A deployment can change these paths without replacing
-    tasks. A node knows only the spec that a task started with, so the new paths must be stored in the task itself."""
+    A *project path* is the target of a writable bind mount from the project's directory in the Compose file. The task does
+    not get that mount; it has its image's files at that path. A deployment can change these paths without replacing tasks.
+    A node knows only the spec that a task started with, so the new paths must be stored in the task itself."""
     paths = project_paths(service.spec)
     running = (task for slot in slots for task in slot.current if task.status.state == TASK_STATE_RUNNING)
     tasks = [copy_of(task) for task in running if task.project_paths != paths]

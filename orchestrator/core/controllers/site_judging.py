@@ -78,9 +78,8 @@ def judge_by_stack_error_rates(
 ) -> Service | None:
     """Takes the next step in checking the service's update against the 5xx rates of its stack's domains.
 
-    Returns a copy of the service that records the rates before the update, that it has passed or failed, or that its
-    rollback is urgent. None if nothing changes. `snapshot` may be newer than `traffic`. `now` is the wall-clock
-    time."""
+    Returns a copy of the service with one of these recorded: the baseline rates, the verdict on the update, or the mark that
+    its rollback is urgent. None if nothing changes. `snapshot` may be newer than `traffic`. `now` is the wall-clock time."""
     windows = traffic_windows_for(snapshot, service)
     if not windows or not all(window in traffic for window in windows):
         return None
@@ -131,7 +130,7 @@ def _needs_baseline_error_rates(snapshot: Snapshot, service: Service) -> bool:
 def _routed_services_to_check(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services with routes whose 5xx rates may fail this service's update.
 
-    If nothing else in the stack changes, the service itself is left out, because the module `judging` checks it. That
+    If no other service in the stack changes, this service is left out, because the module `judging` checks its 5xx rate. That
     module compares the new tasks with the old ones, so it can tell a bad version from an outage that hits both."""
     is_alone = not any(
         _is_changing_together_with(snapshot, other, service) for other in services_in_same_stack(snapshot, service)
@@ -154,10 +153,10 @@ def _has_job_run_since_change(snapshot: Snapshot, job: Service, service: Service
 def _error_rates_before_update(
     snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float
 ) -> Iterator[types.SiteBaseline]:
-    """Yields the 5xx rate before the update for each watched site, unless it has an outage or hardly any requests.
+    """Yields the baseline 5xx rate of each site to check, except for sites with an outage or hardly any requests.
 
-    If a site fails now and then, its baseline is the worse of its recent and long-term rates. Errors of an earlier bad
-    version are left out."""
+    The baseline is the site's long-term rate, or its recent rate if that is higher and has at least MIN_ERRORS errors. Only
+    periods since the stack's last bad version stopped are used; if those are too short, the last SUSTAINED seconds are."""
     clean_for = now - _last_bad_version_stopped_at(snapshot, service)
     windows = [window for window in (JUDGED_WINDOW, MAX_WINDOW) if window <= clean_for] or [SUSTAINED]
     for site in _routed_services_to_check(snapshot, service):
@@ -228,8 +227,10 @@ def _error_rates_by_window(
 
 
 def _are_errors_sustained(rates: Mapping[float, ErrorRate], usual: ErrorRate) -> bool:
-    """Whether the error rate exceeds `usual` in each part of the last SUSTAINED seconds. One part may have no
-    requests."""
+    """Whether the error rate has exceeded `usual` throughout the last SUSTAINED seconds.
+
+    That period is split into intervals of RECENT seconds. At least two of them must have requests, and each interval with
+    requests must exceed `usual` by a margin."""
     totals = [ErrorRate(0, 0), *(rates[window] for window in WINDOWS if window <= SUSTAINED)]
     parts = [part for shorter, longer in pairwise(totals) if (part := longer.without(shorter)).requests]
     return len(parts) > 1 and all(part.exceeds_by_margin(usual) for part in parts)
@@ -251,10 +252,10 @@ def _may_blame_update_for_errors(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _may_hurry_rollback(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the service's rollback may be marked as urgent, because it returns to a revision that has worked before.
+    """Whether the service has a rollback that may be marked as urgent: it must return to a revision that has worked before.
 
-    An urgent rollback skips its monitor periods. That of a quorum, such as etcd, is never urgent, because each restarted
-    member needs time to catch up."""
+    An urgent rollback skips its monitor periods. A service that needs a majority of its tasks, such as etcd, never has an
+    urgent rollback, because each restarted task needs time to catch up. False if the rollback is already marked."""
     status = service.update_status
     if status.state != types.UPDATE_STATE_ROLLBACK_STARTED or status.hurries or forms_quorum(snapshot, service):
         return False

@@ -12,9 +12,9 @@ states of the slot's tasks show which one is under way, so a new leader can cont
 * *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
   or READY if it must wait for a stopping task (`overlaps`). `outages` has the exceptions for nodes that may return.
 
-A task with data in an anonymous volume always stops first. If that data appears before its successor has taken over, even
-as late as the task's stop, the successor is replaced by one that inherits it. Likewise, once the old task writes to a
-bind-mounted directory of its host, a successor on another node is stopped.
+A task with data in an anonymous volume always stops first. The old task may first write to that volume after its successor
+was created, even while it is stopping. A successor that has not taken over yet is then replaced by one that inherits the
+volume. Likewise, once the old task writes to a bind-mounted directory of its host, a successor on another node is stopped.
 
 If a network has no free address, a successor can neither be prepared nor started first. The old task stops when the limiter
 allows it, and the successor gets its address.
@@ -303,11 +303,10 @@ def _replace_task_on_draining_node(
 
 
 def _update_order_for_drain(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
-    """Whether a task on a drained node is replaced start-first or stop-first.
+    """The order, start-first or stop-first, in which a task on a drained node is replaced.
 
-    This is the service's update order. If the service names none and the host shuts down, the successor starts first,
-    so that a single replica keeps serving. That does not apply to a job, or if both tasks would write to the same
-    files."""
+    This is the service's update order. If the service has none and the host shuts down, the order is start-first, so that a
+    single replica keeps serving. Jobs, and tasks that would write to the same files as their successor, still stop first."""
     order = active_update_config(view.service).order or view.default_order
     if order or not view.is_shutting_down(task) or is_job(view.service.spec):
         return order
@@ -330,9 +329,10 @@ def _stop_replaced_tasks(
 def _enforce_drain_deadline(
     view: ServiceView, newest: Task, older: list[Task], plan: _SlotPlan, limiter: HandoverLimiter
 ) -> bool:
-    """Stops the old tasks that cannot stay on a draining node, once their time is up or no node can take the successor.
+    """Stops each old task on a draining node that must stop even without a successor, if its drain deadline has passed.
 
-    Returns whether any of the `older` tasks is on a drained node."""
+    It stops sooner if no node can take the successor. The disruption budget may delay the stop, but not past the deadline if
+    the host is shutting down. Returns whether any of the `older` tasks is on a draining node."""
     drained = [task for task in older if view.node_condition(task) is NodeCondition.DRAINING]
     for task in filter(view.must_stop_even_without_successor, drained):
         ends = _drain_deadline(view, task, newest)
@@ -423,17 +423,19 @@ def _replace_successor(view: ServiceView, slot: Slot, revision_id: str) -> list[
 
 
 def _desired_state_of_retry(view: ServiceView, slot: Slot, successor: Task) -> TaskState.ValueType:
-    """The desired state of the task that replaces a failed or outdated `successor`: usually the same as that one's.
+    """The desired state of the task that replaces a failed or outdated `successor`.
 
-    It is READY if the task must inherit an anonymous volume. If `successor` was to start first, but no node had room
-    for both tasks, the new task tries start-first again (RUNNING)."""
+    READY if the new task must inherit an anonymous volume. RUNNING if `successor` had to fall back to stop-first, for example
+    because no node had room for both tasks; the new task then tries start-first again. Otherwise that of `successor`."""
     if view.why_stop_first(slot.key):
         return TASK_STATE_READY
     return TASK_STATE_RUNNING if successor.stop_first_reason else successor.desired_state
 
 
 def begin_slot_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueType) -> list[Change]:
-    """Replaces a slot's newest task by one of the service's current revision."""
+    """Returns the changes that begin to replace a slot's newest task by a task of the service's current revision.
+
+    Empty if the slot must first wait for its stopping tasks."""
     newest = slot.newest
     if slot.older and newest.desired_state == TASK_STATE_RUNNING and newest.status.state < TASK_STATE_ASSIGNED:
         # In one step, or a drain that waits would create a successor with the old spec again and again.

@@ -1,7 +1,7 @@
 """Explains why a service is stalled: what keeps its newest tasks from running.
 
-Pure. The progress of commands, `service ps`, `status` and alerts use the same sentences. A step that usually takes a
-moment is reported only after `SLOW` seconds.
+Pure. The same sentences appear in the progress output of commands, in `service ps`, in `status` and in alerts. A step of a
+task's start that is usually quick is reported only after `SLOW` seconds.
 """
 
 from collections.abc import Sequence
@@ -56,7 +56,7 @@ def stall_reason(snapshot: Snapshot, service: Service, now: float) -> str:
         if newest is not None and reason:
             return f"{task_name(newest.service_name, newest.slot, newest.node_id)}: {reason}"
     return (
-        "no node can run its new version, so the old tasks continue"
+        "no node can run its new version, so the old tasks continue; check its placement constraints"
         if nodes_keeping_old_tasks(snapshot, service)
         else ""
     )
@@ -87,9 +87,9 @@ def task_stall_reason(snapshot: Snapshot, task: Task, now: float) -> str:
 
 
 def why_slot_has_two_tasks(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: float) -> str:
-    """Says why a slot has an old and a new task during a normal replacement. Empty if there is nothing to explain.
+    """Says that a slot's new task waits for the old one to stop, or how long it must run before it replaces the old one.
 
-    `tasks` are those of the slot, oldest first."""
+    Empty if neither applies. `tasks` are those of the slot, oldest first."""
     current = [task for task in tasks if is_wanted(task) and not is_ended(task)]
     new, old = current[-1] if current else None, current[0] if len(current) > 1 else None
     if new is not None and new.stop_first_reason and new.status.state < TASK_STATE_RUNNING:
@@ -141,7 +141,7 @@ def _describe_lease_wait(snapshot: Snapshot, ready: Task) -> str:
         return f"{role}, and waits up to {TAKEOVER_DELAY:.0f} s until the lease of its old task on {node} has expired"
     if (old.service_id, old.run) == (ready.service_id, ready.run):
         return ""
-    owner = "an earlier run" if old.service_id == ready.service_id else "the removed service"
+    owner = "an earlier run of the job" if old.service_id == ready.service_id else "the removed service"
     return f"{role}, and waits for the task of {owner} to stop"
 
 
@@ -166,7 +166,7 @@ def _describe_wait_for_old_task(snapshot: Snapshot, ready: Task, slot: Sequence[
     """Says which old task keeps a task in the state READY from starting. Empty if none does."""
     for other in slot:
         if other.id != ready.id and other.node_id and not is_ended(other):
-            state = "to stop" if not is_wanted(other) else "to be replaced"
+            state = "to stop" if not is_wanted(other) else "to stop, which has not been requested yet"
             if is_still_stopping(snapshot, other):
                 state += f" ({describe_stop_deadline(snapshot, other, now)})"
             return f"is ready, and waits for the old task on {snapshot.nodes.name_of(other.node_id)} {state}"

@@ -5,15 +5,15 @@ The whole state of an update is in the store: in the service and its tasks. Thes
 * *outdated*: its newest task has an old spec.
 * *in flight*: it got a new task, and this task has not taken over yet or the update's delay has not passed. At most
   `parallelism` slots are in flight. With routes, a slot also stays in flight until its new task's rate of 5xx responses has
-  been checked (`judging`). Slots whose new task cannot be placed do not count, so that the others proceed as far as
-  `disruption` allows.
+  been checked (`judging`). A slot whose new task cannot be placed is not in flight, so other slots are updated meanwhile,
+  within the limits of the module `disruption`.
 * *failed*: its new task has crashed or failed a check (`services.verdicts`).
 * *vacant*: it does not serve, and its new task fits no node (`disruption`).
 
 An update is complete when no slot is outdated or in flight and the last monitor period is over. It does not wait for the delay
 after its last slot. A rollback is complete even if some slots are vacant, but not if all are.
 
-If tasks have neither a port nor a health check, the first new one is monitored for longer (`services.watching`).
+If tasks have neither a port nor a health check, the first new task is monitored for longer (`services.watching`).
 Meanwhile only unhealthy slots get new tasks.
 
 An update also fails if the domains of its stack answer with 5xx errors (`site_judging`), or if an alert with
@@ -127,7 +127,7 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
 
 
 def _resume_paused_rollback_if_proven(view: ServiceView) -> UpdateDecision:
-    """Lets a paused rollback complete once all tasks have its spec, and have worked for the monitor period."""
+    """Resumes a paused rollback once all tasks have the restored spec and have worked for the monitor period."""
     service = view.service
     tasks = list(filter(is_wanted, view.snapshot.tasks.of_service(service.id)))
     if not tasks or is_stuck_in_paused_update(view.snapshot, service) or any(map(view.is_outdated, tasks)):
@@ -206,7 +206,7 @@ def _advance_update(
 
 
 def _finish_update(view: ServiceView, service: Service, changes: list[Change]) -> UpdateDecision:
-    """Completes an update that has replaced all tasks, once the stack's 5xx rates and alerts have passed it."""
+    """Completes an update that has replaced all tasks, unless it must still wait for the checks of 5xx rates and alerts."""
     changed = copy_of(service)
     deadline = earliest(
         [
@@ -235,8 +235,8 @@ def _advance_stack_error_rate_check(view: ServiceView, service: Service) -> floa
 def _slots_to_update_now(view: ServiceView, candidates: list[Slot], progress: _UpdateProgress, most: int) -> list[Slot]:
     """The candidate slots whose update begins now, so that at most `most` slots are being updated.
 
-    Slots that do not serve may exceed that limit, by one for each new task that waits in the state READY. Those tasks may
-    be unable to take over until the broken slots are repaired."""
+    To repair broken slots, that limit rises by one for each new task that waits in the state READY for an old task to stop.
+    Those old tasks may have to keep serving until the broken slots are repaired."""
     room = most - progress.in_flight
     if progress.unplaced >= MAX_UNPLACED:
         return []
@@ -346,7 +346,7 @@ def update_failure_in_slots(view: ServiceState, slots: Sequence[Slot], total: in
 
 
 def _did_old_tasks_have_another_spec(view: ServiceView, service: Service, slots: Sequence[Slot]) -> bool:
-    """Whether the tasks from before the update had another spec. If only ports changed, they had the same one."""
+    """Whether some slot had an outdated spec when the update began. False if the update changed only the ports."""
     began = seconds_of(service.update_status.started_at)
     for slot in (*slots, *view.slots(view.idle)):
         found = [task for task in slot.tasks if seconds_of(task.meta.created_at) < began]

@@ -1,8 +1,7 @@
-"""Finds tasks whose wait only a user can end: by choosing among conflicting versions of a volume's files, or by giving up
-the files on a removed node.
+"""Finds tasks that cannot start until a user makes a decision about a volume.
 
-A command returns instead of waiting for such a task. The wait is not a failure, so no update or release rolls back for
-it.
+The user must choose among conflicting copies of the volume, or give up the data that was on a removed node. A command returns
+instead of waiting for such a task. The task has not failed, so it causes no rollback of an update or release.
 """
 
 from collections.abc import Iterable, Iterator
@@ -36,7 +35,7 @@ def find_task_awaiting_user(snapshot: Snapshot, services: Iterable[Service], now
 
 
 def _with_awaited_services(snapshot: Snapshot, services: Iterable[Service], now: float) -> Iterator[Service]:
-    """Yields these services and all that they wait for: their unmet dependencies, and the main service of each sidecar."""
+    """Yields these services and, recursively, the first unmet dependency of each and the main service of each sidecar."""
     left, seen = list(services), set()
     for service in left:  # the list grows
         if service.id not in seen:
@@ -51,7 +50,8 @@ def _with_awaited_services(snapshot: Snapshot, services: Iterable[Service], now:
 def _tasks_awaiting_user(snapshot: Snapshot, service: Service, now: float) -> list[Task]:
     """The service's tasks that cannot start until a user decides about their volumes.
 
-    Omits the tasks that an update is about to replace, and those that a change does not wait for."""
+    Only tasks that the service's rollout waits for are included, and none that an update is about to replace. Empty while
+    the service is stopped or is about to scale down."""
     found = {
         task.id for task in snapshot.tasks.with_problems(service.id) if needs_user_decision(task) and is_live(task)
     }

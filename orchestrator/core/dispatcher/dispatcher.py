@@ -108,7 +108,7 @@ class Dispatcher:
 
     @property
     def log_position(self) -> tuple[int, int]:
-        """The cluster's epoch and the index of the newest applied log entry. Agents compare these to detect a stale manager.
+        """The swarm's epoch and the index of the newest applied log entry. Agents compare these to detect a stale manager.
 
         Each recovery or restore of the swarm begins a new epoch.
         """
@@ -118,8 +118,8 @@ class Dispatcher:
     def catch_up_with_store(self) -> int:
         """Applies pending store events to the nodes' assignments, and returns the index of the last log entry.
 
-        The index includes entries that changed nothing. Managers must agree on it, because an agent refuses state that
-        is older than what it has seen.
+        That entry may have changed no object. All managers must count such entries, because an agent refuses assignments
+        with a lower index than it has already received from any manager.
         """
         if self._watch is None:  # the loop that follows the store waits for its start
             return self.assignments.index
@@ -152,7 +152,8 @@ class Dispatcher:
     def was_removed(self, node_id: str) -> bool:
         """Whether the node was removed from the swarm.
 
-        Only the list of revoked nodes proves this. A replica that is behind does not know new nodes either.
+        Only the list of revoked nodes proves this. A node that is missing from the store may instead have joined so recently
+        that this manager's replica does not have it yet.
         """
         cluster = self.snapshot.cluster
         return cluster is not None and any(revoked.node_id == node_id for revoked in cluster.revoked_nodes)
@@ -169,7 +170,9 @@ class Dispatcher:
         session.index_to_acknowledge = self.assignments.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
             if other.hello.boot_id == hello.boot_id:
-                other.outbox.end_session(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent opened another session")
+                other.outbox.end_session(
+                    dispatcher.SESSION_END_REASON_UNSPECIFIED, "this node has opened a newer connection to the manager"
+                )
         self._sessions[session_id] = session
         self._by_node.setdefault(node_id, set()).add(session_id)
         if self._watermark and self.assignments.has_stopping_task(node_id):
@@ -255,7 +258,7 @@ class Dispatcher:
         return list(self._sessions.values())
 
     def session_of(self, node_id: str) -> AgentSession | None:
-        """The node's session. None if it has none, or if it has several, because one may then be that of a cloned host."""
+        """The node's only session on this manager, or None. If it has several, none is used: one may be from a cloned host."""
         ids = self._by_node.get(node_id, ())
         return self._sessions[next(iter(ids))] if len(ids) == 1 else None
 
@@ -296,7 +299,10 @@ class Dispatcher:
                 session.outbox.queue_status_ack(sequence, urgent=not self._is_throttled)
 
     def send_leases(self, session_id: str, leases: dispatcher.Leases) -> None:
-        """Sends an agent the leader's answer to its request for leases, which let it keep tasks that must never run twice."""
+        """Sends an agent the leader's answer to its request for leases.
+
+        A lease permits a node to keep running a task that must never run twice.
+        """
         session = self._sessions.get(session_id)
         if session is not None:
             session.outbox.queue_leases(leases)
@@ -427,8 +433,9 @@ class Dispatcher:
     async def _send_implicit_acks(self) -> None:
         """Acknowledges changes of large services on behalf of the agents that did not need them.
 
-        An agent with only a sample of a service's endpoints misses most changes, but the leader waits for every node.
-        This loop is idle while no task stops. An update of routes may then wait for the watermark until its deadline.
+        An agent with only a sample of a service's endpoints is not sent most changes, but the watermark waits for every node.
+        This loop works only while a task is stopping. At other times the watermark may lag, so an update of the proxy's routes
+        that waits for it may time out.
         """
         while True:
             await self._implicit_acks_due.wait()
@@ -446,7 +453,10 @@ class Dispatcher:
                     self._implicit_acks_due.set()
 
     def _all_assignments_of(self, session: AgentSession) -> tuple[int, int, list[bytes]]:
-        """The epoch, the index and the serialized objects for a message that replaces all of the agent's assignments."""
+        """Builds the content of a message that replaces all of the agent's assignments: the epoch, the index and the objects.
+
+        It first applies pending store events. Afterwards it discards the digests that the agent sent when it connected.
+        """
         index = self.catch_up_with_store()
         fragments = self.assignments.all_assignments_of(session.node_id, session.held, session.reader)
         session.held = {}  # the digests describe what the agent held before this message
@@ -476,7 +486,7 @@ class Dispatcher:
         return [self._sessions[id_] for node_id in node_ids for id_ in self._by_node.get(node_id, ())]
 
     async def _end_sessions_if_leader_is_silent(self) -> None:
-        """Ends the sessions if this manager hears no leader for too long.
+        """Ends all sessions whenever this manager has received no heartbeat from a leader for two heartbeat periods.
 
         Raft pauses its own heartbeats in an idle swarm. So this loop asks Raft to check the leader as soon as a
         heartbeat of the leader's dispatcher is late.

@@ -5,14 +5,15 @@ silent for `MISSED_PERIODS` periods is down. These rules extend that timeout:
 
 * A new leader waits the full timeout before it declares a node down, plus a grace period in which nodes find another
   manager. The previous leader's own node gets no grace period, because its silence is expected.
-* If the connection to a manager breaks, the nodes behind it get the same grace period. They get it only once until they are
-  heard again.
+* If the connection to a manager breaks, the nodes with sessions at that manager get the same grace period. A node gets no
+  second grace period before its next heartbeat.
 * If the kernel of a silent node still accepts connections for its agent, the agent only gets too little CPU time.
-  Its tasks keep running, so the node gets SLOW_FACTOR times the usual time. An agent that was refused a session does not.
+  Its tasks keep running, so the node gets SLOW_FACTOR times the timeout, unless its agent was refused a session.
 * If this process itself did not run for a while, that time is added to every deadline.
 * If many nodes are silent at once, the managers probably are the cause. Nodes whose agents are alive then get
   MASS_SILENCE_FACTOR times the usual time. The others get one more grace period, in which they may connect again.
-* If almost all nodes are silent, they are declared down together. So the controllers see that before they replace a task.
+* If most nodes are silent, they are declared down together. So the controllers learn of the whole outage before they
+  replace any task.
 
 In a large swarm the period is long. There a node is also down if its connection has broken and its host answers no probe. The
 kernel of its manager notices a dead host within 3 s (`swarm.rpc.keepalive`).
@@ -150,7 +151,7 @@ class HeartbeatDeadlines:
         self._refused.discard(node_id)
 
     def change_period(self, period: float, now: float) -> None:
-        """Sets a new heartbeat period. Nodes that still use the old one are not declared down for it."""
+        """Sets a new heartbeat period, and extends the deadlines so that nodes still on the old period do not miss them."""
         longer = MISSED_PERIODS * max(period, self.period)
         self.period = period
         for node_id, deadline in self._deadlines.items():
@@ -166,9 +167,10 @@ class HeartbeatDeadlines:
         return late + [node_id for node_id in self._broken if self._deadlines[node_id] > limit]
 
     def try_skip_checks_until(self, then: float) -> bool:
-        """Lets the caller skip the checks before the time `then`, unless that could delay declaring a node down.
+        """Returns whether the caller may stop calling `take_expired_nodes` until the time `then`.
 
-        Returns whether the caller may skip them. The last third of a node's timeout must remain for probing it.
+        It may if no connection is broken, and every deadline is at least one period after `then`, which leaves time for a
+        probe. The gap between the calls is then not mistaken for a pause of this process.
         """
         limit = then + self.timeout / MISSED_PERIODS
         if self._earliest < limit:
@@ -181,7 +183,7 @@ class HeartbeatDeadlines:
     def take_expired_nodes(self, now: float, slow: Collection[str] = (), gone: Collection[str] = ()) -> list[str]:
         """Returns the nodes that have been silent for too long, and stops watching them until their next heartbeat.
 
-        `slow` are silent nodes whose agents are alive. `gone` are those whose hosts answer no probe.
+        `slow` are silent nodes whose agents are alive. `gone` are silent nodes whose hosts answer no probe.
         """
         if self._checked_at is not None:
             absence = now - self._checked_at - LATE_TICKS * relay_interval(self.period)
@@ -237,8 +239,8 @@ class LeaderContact:
     def was_heard_ignoring_pauses(self, now: float, period: float) -> bool:
         """Whether the leader's last heartbeat is recent, if the time in which this process was paused is not counted.
 
-        Call it after each heartbeat, and LEADERLESS_CHECKS times in each period while they are missing. If a call is
-        late, the process was paused and heard nothing.
+        Call it after each heartbeat, and LEADERLESS_CHECKS times in each period while heartbeats are missing. A late call
+        shows that this process was paused, so the time of the last heartbeat is moved forward by the delay.
         """
         tick = period / LEADERLESS_CHECKS
         if self._checked is not None and now - self._checked > LATE_TICKS * tick:

@@ -78,7 +78,8 @@ class DispatcherService:
     def are_node_states_current(self) -> bool:
         """Whether the states of the nodes in the store can be trusted after a start or an election.
 
-        On the leader, each node must have connected or be down. A follower must have heard from its leader recently.
+        On the leader, they can once each node has sent it a heartbeat or has been declared down. On a follower, they can
+        while it has contact with the leader.
         """
         if not self._consensus.leadership().is_leader:
             return self.hub.has_leader

@@ -5,7 +5,7 @@ An agent opens a stream and sends a *hello*, its first message. The manager admi
 * The certificate is that of a node of this cluster.
 * This manager has contact with a leader.
 * This manager's replica is at least as new as the state that the agent has seen.
-* The agent's version may run beside this one.
+* The agent's version is not too old for this manager.
 
 The agent then gets its settings and all its assignments, and after that only changes. The dispatcher passes the agent's
 reports to the `LeaderLink`, so this module does not know whether this manager leads.
@@ -16,6 +16,7 @@ must wait, and other nodes are not affected.
 
 import asyncio
 import logging
+import math
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from functools import partial
@@ -120,7 +121,11 @@ class SessionServicer:
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("swarm.v1.Dispatcher", handlers),))
 
     async def list_volume_users(self, request: dispatcher.VolumeUsersRequest, context: Any) -> dispatcher.VolumeUsers:
-        """The services that use these volumes, also stopped ones. Raises Unavailable if this replica may be outdated."""
+        """Returns the services, even stopped ones, that use the calling node's volumes with the requested names.
+
+        The response also lists the volumes with writes that another node's copy lacks. Raises Unavailable if this manager
+        has no contact with a leader.
+        """
         if not self._hub.has_leader:
             raise Unavailable("this manager has no contact with a leader, so its data may be outdated; try again later")
         users = partial(volumes_protected_from_removal, node_id=current_peer().name, names=request.volumes)
@@ -129,7 +134,7 @@ class SessionServicer:
     async def check_leave(self, request: dispatcher.CheckLeaveRequest, context: Any) -> dispatcher.CheckLeaveResponse:
         """Returns why the calling node must not leave the swarm: it has data that exists nowhere else. Empty if it may leave.
 
-        Raises Unavailable if this manager's replica may be outdated.
+        Raises Unavailable if this manager has no contact with a leader, because its data may then be outdated.
         """
         if not self._hub.has_leader:
             raise Unavailable("this manager has no contact with a leader, so its data may be outdated; try again later")
@@ -159,7 +164,9 @@ class SessionServicer:
         check_node_may_change_address(self._hub.snapshot, node_id, hello.description.address, source)
         wait = self._session_rate.take(node_id, self._hub.clock.monotonic())
         if wait:
-            raise ResourceExhausted(f"node {node_id} has connected too often; it may connect again in {wait:.0f} s")
+            raise ResourceExhausted(
+                f"node {node_id} has connected too often; it may connect again in {math.ceil(wait)} s"
+            )
         session = self._hub.begin_session(node_id, hello)
         del hello  # the session has a smaller one
         reader = asyncio.create_task(self._read_messages(session, source, requests, check_caller))
@@ -197,7 +204,7 @@ class SessionServicer:
         if cluster is not None and hello.cluster_id and hello.cluster_id != cluster.id:
             raise Unauthenticated(
                 f"node {node_id} belongs to the swarm {hello.cluster_id}, but this manager belongs to the swarm "
-                f"{cluster.id}; to move it, let its host leave and join again"
+                f"{cluster.id}; to move the node here, run `swarmctl swarm leave --force` on its host and join again"
             )
         if hub.session_count >= MAXIMUM_SESSIONS:
             raise ResourceExhausted(
@@ -207,8 +214,8 @@ class SessionServicer:
         if not await hub.pulse.wait_until(lambda: hub.log_position >= seen, CATCH_UP_TIMEOUT):
             return SessionRefusal(
                 dispatcher.SESSION_END_REASON_STALE,
-                f"this manager's state is older than the node's (epoch and log index {hub.log_position}, not {seen}); "
-                "try another manager",
+                "this manager's copy of the swarm's state is older than the state that the node has already seen "
+                f"(log position {hub.log_position}, but the node saw {seen}); try another manager",
             )
         if await hub.pulse.wait_until(lambda: hub.snapshot.nodes.get(node_id) is not None, CATCH_UP_TIMEOUT):
             return None
@@ -219,7 +226,7 @@ class SessionServicer:
         )
 
     def _check_version(self, node_id: str, hello: dispatcher.SessionHello) -> None:
-        """Raises FailedPrecondition if the agent is too old to understand this manager. The leader then records its version."""
+        """If the agent is too old for this manager, reports its version to the leader and raises FailedPrecondition."""
         if is_too_old(hello.description):
             if not self._session_rate.take(node_id, self._hub.clock.monotonic()):
                 self._hub.report_outdated_agent(node_id, hello.description)
@@ -249,7 +256,9 @@ class SessionServicer:
             log.exception("cannot handle a message of node %s, which will reconnect; this is a bug", session.node_id)
             raise
         finally:
-            outbox.end_session(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent's stream ended")
+            outbox.end_session(
+                dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent's connection to this manager was closed"
+            )
 
     async def _wait_for_rate_limit(self, node_id: str, cost: float) -> None:
         """Waits while the node exceeds its message rate. Meanwhile gRPC stops reading from its stream."""

@@ -89,7 +89,7 @@ class RootAuthority:
     ) -> None:
         """The arguments after `cluster_id` are the fields of `CertificateAuthorityState`.
 
-        Raises InternalError if the certificate and the key do not match.
+        Raises InternalError if the certificate or the key cannot be parsed, or if they do not match.
         """
         try:
             self._certificate = x509.load_pem_x509_certificate(certificate_pem)
@@ -151,7 +151,8 @@ class RootAuthority:
         _check_usable_as_ca(theirs, now)
         if theirs.subject != self._certificate.subject and _path_length(self._certificate) == 0:
             raise InvalidArgument(
-                "the current CA cannot sign a CA with another subject; rotate once without --ca-cert, then with it"
+                "the current CA's path length limit of 0 forbids signing a new CA with a different subject name; "
+                "rotate once without --ca-cert, then again with it"
             )
         cross_signed = (
             x509.CertificateBuilder()
@@ -183,11 +184,14 @@ class RootAuthority:
         now: float,
         validity: float = NODE_VALIDITY,
     ) -> bytes:
-        """The node's new certificate and the CA's, in PEM. Raises InvalidArgument."""
+        """Returns the node's new certificate and the CA's, in PEM. Raises InvalidArgument if the signing request is invalid."""
         return self.issue(csr_pem, Subject.node(node_id, role), now=now, validity=validity)
 
     def issue(self, csr_pem: bytes, subject: Subject, *, now: float, validity: float = VALIDITY) -> bytes:
-        """The subject's certificate and the CA's, in PEM. `validity` is in seconds from `now`. Raises InvalidArgument."""
+        """Returns the subject's new certificate and the CA's, in PEM. `validity` is in seconds from `now`.
+
+        Raises InvalidArgument if the signing request is invalid, or if the subject's name, role or addresses are not allowed.
+        """
         name, names = subject.name, tls_names(subject)
         if not 0 < len(name.encode()) <= MAX_NAME or not name.isprintable():
             raise InvalidArgument(
@@ -259,22 +263,26 @@ def join_token(ca_pem: bytes, secret: str) -> str:
 def create_successor(
     before: RootAuthority, certificate_pem: bytes, private_key_pem: bytes, now: float
 ) -> RootAuthority:
-    """Creates the CA that replaces `before`, or uses the given certificate and key of a user's own CA.
+    """Returns the CA that replaces `before`, cross-signed by `before`.
 
-    Raises InvalidArgument if they are unusable.
+    It has the given certificate and key of a user's own CA, or new ones if both are empty. Raises InvalidArgument if the given
+    certificate or key is unusable.
     """
     if not certificate_pem and not private_key_pem:
         made = RootAuthority.create(before.cluster_id, now, before._certificate.subject)
     else:
         certificates = ders_of(certificate_pem)
         if len(certificates) != 1:
-            raise InvalidArgument("the CA certificate must be a single certificate")
+            raise InvalidArgument(
+                "the CA certificate (--ca-cert) must be a single certificate in PEM; give only the CA's own, without its chain"
+            )
         try:
             # Keep only the certificate: every node gets it, and the file may hold other text, even the key.
             made = RootAuthority(before.cluster_id, pem_of(certificates[0]), private_key_pem)
         except InternalError as error:
             raise InvalidArgument(
-                "give the CA's certificate and its private key, as PEM; the key must be ECDSA or RSA, and not encrypted"
+                "the CA's certificate or key cannot be used, or they do not match; "
+                "give the CA's certificate and its private key, as PEM (the key must be ECDSA or RSA, and not encrypted)"
             ) from error
     return before.cross_sign(made, now)
 
@@ -310,7 +318,11 @@ def _authority_key_identifier(certificate: x509.Certificate) -> x509.AuthorityKe
 
 
 def public_key_of_request(csr_pem: bytes) -> CertificatePublicKeyTypes:
-    """The public key of a signing request. Raises InvalidArgument if the request was not signed with this key."""
+    """The public key of a signing request.
+
+    Raises InvalidArgument if the request is too large, malformed or not signed with this key, or if the key's type or size is
+    not supported.
+    """
     if len(csr_pem) > MAX_CSR_BYTES:
         raise InvalidArgument(
             f"the signing request is larger than {MAX_CSR_BYTES} bytes; send only the request, in PEM"

@@ -53,7 +53,8 @@ def revoke_certificates(cluster: types_pb2.Cluster, reference: str, now: float) 
     modified.
 
     `reference` is a name, a serial number or the beginning of a serial number. A name revokes all certificates with
-    that name, also those that are not listed. Raises NotFound, InvalidArgument.
+    that name, also those that are not listed. Raises InvalidArgument if several serial numbers begin with `reference`.
+    Raises NotFound if nothing matches, unless the swarm may have unlisted certificates.
     """
     valid = [each for each in cluster.certificates if seconds_of(each.expires_at) > now]
     found = [each for each in valid if reference in (each.serial, each.name)]
@@ -80,7 +81,9 @@ def revoke_certificates(cluster: types_pb2.Cluster, reference: str, now: float) 
 
 
 def check_may_save_raft_snapshot(cluster: types_pb2.Cluster, peer: Peer) -> None:
-    """Raises PermissionDenied for a remote administrator, unless the cluster allows it. A Raft snapshot has the CA's key."""
+    """Raises PermissionDenied for an administrator who calls remotely, unless the setting `remote_snapshots` is on.
+
+    A Raft snapshot needs this protection because it contains the CA's private key."""
     if not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", cluster.spec)):
         raise PermissionDenied(
             "a snapshot of the managers' state holds the key of the swarm's CA, so it can be saved only on a manager's host; "
@@ -93,7 +96,10 @@ def check_may_allow_remote_raft_snapshots(
 ) -> None:
     """Raises PermissionDenied if a remote administrator tries to allow saving Raft snapshots remotely."""
     if after.remote_snapshots and not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", before)):
-        raise PermissionDenied("remote_snapshots: this is only allowed on a manager's host; run the command there")
+        raise PermissionDenied(
+            "turning on --remote-snapshots is only allowed on a manager's host, because a snapshot holds the key of the "
+            "swarm's CA; run the command there"
+        )
 
 
 class UnlistedCertificateRecorder:
@@ -116,7 +122,7 @@ class UnlistedCertificateRecorder:
             self._noticed.set()
 
     async def run(self) -> None:
-        """Commits the certificates that `notice` has collected. Runs while this manager leads."""
+        """Adds the certificates that `notice` has queued to the cluster's list. Runs while this manager is the leader."""
         if self._used:  # left by a run that failed
             self._noticed.set()
         while True:

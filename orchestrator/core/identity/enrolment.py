@@ -69,7 +69,7 @@ async def _trust_clock() -> None:
 
 @dataclass(eq=False)
 class EnrolmentService(EnrolmentServicer):
-    """Lets hosts join. The forwarder serves it on the enrolment port, and on the cluster port for other managers."""
+    """Lets hosts join and rejoin. Hosts call this service on the enrolment port, and other managers on the cluster port."""
 
     store: Store
     transactions: Transactions
@@ -136,7 +136,7 @@ class EnrolmentService(EnrolmentServicer):
     async def _replace_premature_certificate(self, request: enrolment_pb2.RejoinRequest) -> enrolment_pb2.JoinResponse:
         """Replaces a node's certificate that is not valid yet with one that is valid from now.
 
-        The expiry does not change, because this manager's clock may be the wrong one."""
+        The new certificate expires no later than the old one, because this manager's clock may be wrong."""
         await self.check_clock()
         snapshot, now = self.store.snapshot(), self.clock.wall()
         cluster, (old, role) = require_cluster(snapshot), authorize_tokenless_rejoin(snapshot, request, now)
@@ -172,7 +172,7 @@ class EnrolmentService(EnrolmentServicer):
     async def _find_or_create_node(
         self, request: enrolment_pb2.JoinRequest, node_id: str, role: types_pb2.NodeRole.ValueType
     ) -> types_pb2.Node:
-        """The node for this request, which may have been created by an earlier attempt."""
+        """Checks the host's addresses and creates its node. A retry returns the node that the first attempt created."""
         address = request.address
 
         def decide(snapshot: Snapshot) -> Sequence[Change]:
@@ -254,7 +254,7 @@ class CertificatesService(CertificatesServicer):
         await self._transactions.update(decide)
 
     async def _record_promotion_and_get_role(self, caller: Peer) -> types_pb2.NodeRole.ValueType:
-        """The role for the node's next certificate. Records a promotion in the store.
+        """Returns the role for the node's next certificate. If its promotion is pending, first stores the node as a manager.
 
         A demoted manager stays a manager until it has left Raft, and `manager.roles` then writes its new role.
         Otherwise it would stop its manager process while it is still part of the quorum.
@@ -278,7 +278,9 @@ class CertificatesService(CertificatesServicer):
 def _require_node(snapshot: Snapshot, node_id: str) -> types_pb2.Node:
     node = snapshot.nodes.get(node_id)
     if node is None:
-        raise Unauthenticated(f"node {node_id} was removed from the swarm; let the host leave and join again")
+        raise Unauthenticated(
+            f"node {node_id} was removed from the swarm; run `swarmctl swarm leave --force` on its host, and join again"
+        )
     return node
 
 

@@ -16,7 +16,9 @@ from orchestrator.core.store.tables import node_name
 
 
 def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.ValueType) -> None:
-    """Raises FailedPrecondition or InvalidArgument if other nodes could not work with the host."""
+    """Raises FailedPrecondition or InvalidArgument if an address of the joining host is unreachable or causes a conflict.
+
+    Also refuses a host behind NAT if it would be a manager, or if the swarm is not encrypted."""
     address = request.address
     if request.behind_nat:
         _check_may_join_behind_nat(snapshot, request.hostname, split_advertised_address(address)[0], role)
@@ -30,7 +32,7 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
 
 
 def check_data_path_address(snapshot: Snapshot, hostname: str, address: str) -> None:
-    """Raises FailedPrecondition or InvalidArgument if the tunnels of other nodes could not end at this address."""
+    """Raises FailedPrecondition or InvalidArgument if other nodes could not send overlay traffic to this address."""
     check_join_address_is_reachable(snapshot, hostname, address, flag="--data-path-addr")
     if ":" in address and not require_cluster(snapshot).spec.encryption.enabled:
         raise FailedPrecondition(
@@ -70,6 +72,6 @@ def _check_address_outside_overlay_subnets(snapshot: Snapshot, hostname: str, ad
     if (network := network_containing(address, snapshot.networks)) is not None:
         raise FailedPrecondition(
             f'host "{hostname}" has the address {address}, which is inside {network.subnet or network.spec.subnet}, the '
-            f'subnet of network "{network.spec.name}": it could no longer reach its router; give the router another '
-            f"address range, or {other_subnet_advice(network)}"
+            f'subnet of network "{network.spec.name}", so after joining, the host could no longer reach its router; '
+            f"give the host's local network another address range, or {other_subnet_advice(network)}"
         )

@@ -72,8 +72,8 @@ def check_join_address_is_reachable(
 ) -> None:
     """Checks that other hosts can reach a host that joins at `address` (HOST or HOST:PORT).
 
-    Raises InvalidArgument for a loopback address, unless all managers use one. Raises FailedPrecondition if the address
-    is in an overlay's subnet, because every host would then look for it on its own bridge.
+    Raises InvalidArgument for an address of the WireGuard mesh, and for a loopback address unless all managers use one.
+    Raises FailedPrecondition if the address is in an overlay's subnet, because every host would route it to a local bridge.
     """
     host, _ = split_advertised_address(address)
     is_alone = all(_is_loopback(split_advertised_address(one)[0]) for one in manager_addresses(snapshot))
@@ -92,7 +92,7 @@ def check_join_address_is_reachable(
 
 
 def other_subnet_advice(network: types_pb2.Network) -> str:
-    """Advice for a user whose hosts have addresses inside the subnet of this network."""
+    """The end of an error message, which says how to resolve an overlap of this network's subnet with a host's address."""
     if network.spec.ingress or network.spec.name in (INGRESS_NETWORK, DEFAULT_NETWORK):
         return "initialize the swarm with a --default-addr-pool that the hosts' addresses are not in"
     return f'remove network "{network.spec.name}" first'
@@ -251,7 +251,7 @@ def _check_default_networks_get_subnets(changes: list[Change], address: str) -> 
 
 
 def split_advertised_address(address: str) -> tuple[str, int]:
-    """Converts HOST, HOST:PORT or [V6]:PORT to (HOST, cluster port). Raises InvalidArgument."""
+    """Converts HOST, HOST:PORT or [V6]:PORT to (HOST, cluster port). Raises InvalidArgument if it is empty or malformed."""
     if not address:
         raise InvalidArgument("address: the node advertises no address; give one with --advertise-addr")
     return split_address(with_default_port(address, CLUSTER_PORT))

@@ -4,8 +4,8 @@ Proxies are the nodes that serve HTTPS. They get the TLS keys of all sites, and 
 is resolved only once: when its constraint is stored, or when an old swarm is migrated. After that, renaming a host
 changes nothing.
 
-A host that joins under such a name has shown a join token. It becomes the proxy if the name means no node. Otherwise it
-waits as a *successor*, until an administrator has removed the nodes that the name meant.
+A host that joins under such a name has shown a join token. It becomes the proxy if the name is resolved to no node.
+Otherwise it waits as a *successor*, until an administrator has removed the nodes to which the name was resolved.
 
 Each function changes `cluster`, a copy that the caller's transaction writes.
 """
@@ -59,14 +59,14 @@ def add_to_named_proxies(cluster: Cluster, snapshot: Snapshot, new: Node) -> Non
 
 
 def remove_from_named_proxies(cluster: Cluster, snapshot: Snapshot, node_id: str) -> None:
-    """Forgets a node that an administrator removes."""
+    """Drops a node that an administrator removes from `cluster.named_proxies`. Its host name may pass to a successor."""
     _drop_removed_nodes_and_reassign_names(cluster, lambda id_: None if id_ == node_id else snapshot.nodes.get(id_))
 
 
 def _drop_removed_nodes_and_reassign_names(cluster: Cluster, find: Callable[[str], Node | None]) -> None:
     """Drops removed nodes from `cluster.named_proxies`.
 
-    If a name then means no node, and exactly one other host has joined under it, the name passes to that host."""
+    If an entry then has no node left and exactly one successor, that successor becomes the entry's node."""
     for named in cluster.named_proxies:
         constraint = parse_constraint(named.constraint)
         ids = [id_ for id_ in named.node_ids if find(id_)]

@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, NODE_STATE_R
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.store import Snapshot
 
-_USE_MANAGER_TOKEN = "it needs the token of `swarmctl swarm join-token manager`, which you should rotate afterwards"
+_USE_MANAGER_TOKEN = "rejoin with the token of `swarmctl swarm join-token manager`, and rotate that token afterwards"
 
 
 def authorize_rejoin(
@@ -36,7 +36,8 @@ def authorize_rejoin(
 ) -> tuple[str, NodeRole.ValueType]:
     """Checks a host that rejoins with a token, and returns the node id and the role for its new certificate.
 
-    `live_managers` has the ids of the reachable members of Raft. Raises Unauthenticated and PermissionDenied."""
+    `live_managers` has the ids of the reachable members of Raft. Raises Unauthenticated if the node is not in the swarm.
+    Raises PermissionDenied if the node is alive, or if the workers' token was given for a manager or without the newest key."""
     peer = peer_from_certificate(request.certificate_pem)
     node = snapshot.nodes.get(peer.name)
     if node is None or not peer.is_node:

@@ -18,7 +18,7 @@ from orchestrator.core.store import Snapshot
 
 
 def is_revoked(snapshot: Snapshot, peer: Peer, now: float) -> bool:
-    """Whether `peer` must be refused. `now` is in seconds since the epoch."""
+    """Whether `peer` belongs to another swarm, or is a node that is not a member any more. `now` is a Unix time."""
     if peer.role in (Role.LOCAL, Role.ANONYMOUS):
         return False
     cluster = snapshot.cluster
@@ -66,10 +66,10 @@ def is_demoted(snapshot: Snapshot, peer: Peer, now: float, *, leading: bool = Fa
 
 
 def revoke_node(cluster: types_pb2.Cluster, node_id: str, now: float, *, epoch: int = 0) -> None:
-    """Adds a node to the revoked nodes of `cluster`, and removes nodes whose certificates have expired.
+    """Adds a node to `cluster.revoked_nodes`, and drops the entries of nodes whose certificates have all expired.
 
-    `cluster` must be a copy, because it is modified. Each recovery or restore of the swarm begins a new *epoch*. If one
-    of these removes the node, `epoch` is that number.
+    `cluster` must be a copy, because it is modified. Each recovery or restore of the swarm begins a new *epoch*. If a
+    recovery or restore removes the node, `epoch` is the number of the epoch that it begins.
     """
     validity = longest_certificate_validity(cluster)
     kept = [

@@ -5,8 +5,8 @@
 1. The new CA signs all new certificates. Each comes with a cross-signed certificate, in which the former CA confirms
 the new one. So members that do not know about the rotation accept them. Members that renew trust both CAs.
 
-2. The managers send every agent the CA certificates to trust. An agent with other ones renews its certificate and opens
-a new session, which shows the managers which CA signed it.
+2. The managers send every agent the CA certificates to trust. If they differ from those that the agent trusts, it
+renews its certificate and opens a new session. From that session, the managers learn which CA signed the node's certificate.
 
 3. When all nodes have renewed, the leader removes the former CA and creates new join secrets. The nodes renew again.
 
@@ -90,7 +90,9 @@ def begin_rotation(snapshot: Snapshot, cluster: types_pb2.Cluster, ca: types_pb2
 
 
 def end_rotation_if_due(snapshot: Snapshot, now: float, new_secret: Callable[[], str]) -> Decision:
-    """Ends the rotation when no node needs the former CA any more. `now` is the wall clock."""
+    """Decides to end the rotation once all nodes have renewed, or all node certificates of the former CA have expired.
+
+    The change removes the former CA and its listed certificates, and replaces the join secrets. `now` is a Unix time."""
     cluster = snapshot.cluster
     if cluster is None or not is_rotating(cluster):
         return Decision((), None)
@@ -135,7 +137,7 @@ class RotationFinisher:
     async def _commit_end_of_rotation(self, decision: Decision) -> None:
         try:
             await self.transactions.commit(decision.changes)
-            log.info("the rotation of the CA is complete: the former one is not trusted any more")
+            log.info("the rotation of the CA is complete: the former CA is not trusted any more")
         except SwarmError as error:
             raise_if_cancelled()
             log.info("the rotation of the CA cannot end yet; retrying: %s", error)

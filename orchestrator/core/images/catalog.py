@@ -68,8 +68,8 @@ def by_digest(snapshot: Snapshot, digest: str) -> Image | None:
 def by_digest_in_repository(snapshot: Snapshot, reference: str, digest: str) -> Image | None:
     """The image with this digest or image id, but only if it belongs to the repository of `reference`.
 
-    The image must have a name in that repository, or a revision or release must use it under such a name. Teams get
-    images only in this way, so knowing a digest gives them nothing."""
+    The image must have a name in that repository, or a revision or release must use it under such a name. Lookups for
+    a team use this function, so that its members cannot get an image of another repository just by knowing its digest."""
     images, repository = table(snapshot), repository_of(reference)
     for image in filter(None, (images.get(digest), *images.with_platform_image_id(digest))):
         if any(repository_of(name) == repository for name in all_names(snapshot, image)):
@@ -124,7 +124,7 @@ def is_used(snapshot: Snapshot, image: Image) -> bool:
 
 
 def images_built_on(snapshot: Snapshot, base: Image) -> list[Image]:
-    """The images in use that were built from `base`, and whose next build needs it again.
+    """The images that were built from `base` and that a revision or release uses. Rebuilding them needs `base`.
 
     Empty if `base` has no name, because builds find a base image by its name."""
     return [image for image in table(snapshot).built_from(base.id) if image.used] if base.names else []

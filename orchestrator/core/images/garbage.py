@@ -1,8 +1,9 @@
 """Limits how many unused images and names deployments leave behind in the swarm's own image store. Pure.
 
-An image is *expendable* if all its names came from deployments, and nothing needs it any more. The oldest ones lose their
-names if there are too many, or if they are too old; `holders` makes that change. An image that stays the same over many
-deployments gets a name from each, and loses the oldest names when it next gets one (`publishing`).
+An image is *expendable* if all its names came from deployments, no service or stack uses it or can roll back to it, and no
+image in use was built from it. If there are too many expendable images, or some are too old, `holders` removes the names of
+the oldest ones. An image that stays the same over many deployments gets a name from each. If it has too many such names,
+`publishing` removes the oldest ones when it adds the next.
 
 A swarm that was upgraded from a release without these limits delays its first clean-up. Meanwhile, higher limits apply.
 They are half of what the store allows, so that deployments keep working however long the delay lasts.
@@ -40,7 +41,7 @@ def garbage_beyond_limits(snapshot: Snapshot, now: float) -> Garbage:
 
 
 def expired_images(snapshot: Snapshot, now: float) -> list[Image]:
-    """The expendable images that lose their names at the wall-clock time `now`, the oldest first."""
+    """The expendable images that exceed the limit on their number or age at the wall-clock time `now`, the oldest first."""
     if delays_cleanup(snapshot.cluster):
         return _expendable_images_over_limits(snapshot, MOST_EXPENDABLE, math.inf, now)
     return _expendable_images_over_limits(snapshot, KEPT_EXPENDABLE, EXPENDABLE_AGE, now)
@@ -52,7 +53,7 @@ def expires_at(snapshot: Snapshot, image: Image) -> float | None:
 
 
 def deployed_names_to_remove(snapshot: Snapshot, image: Image) -> set[str]:
-    """The oldest names that deployments gave the image, as far as they exceed the limit and no service uses them."""
+    """The names that deployments gave the image, except the newest ones (up to the limit) and those that a service uses."""
     return _deployed_names_over_limit(snapshot, image, MOST_NAMES if delays_cleanup(snapshot.cluster) else KEPT_NAMES)
 
 

@@ -4,8 +4,8 @@ The swarm's *own* images are stored on its nodes instead of in a registry.
 
 An image has one *variant* for each platform. A node that keeps a variant is its *holder*. An image that is in use has
 `COPIES` holders, and so have its base images. An unused image with a name has one holder. A new holder fetches the
-image and confirms that. A holder is released only when enough others have confirmed. So a lost, drained or full node
-keeps its copy until then.
+image and confirms that. A holder is *released* (removed from the list of holders) only when enough others have confirmed
+their copies. Until then, a node remains a holder even if it is down or drained, or its disk is full.
 
 An image becomes *expendable* if all its names came from deployments, and nothing needs it any more. It keeps its names
 and its holder, but the holder removes it if its disk fills. Expendable images lose their names if they exceed the
@@ -99,7 +99,9 @@ class ImageHolders:
         return earliest(self._next_check_at.values())
 
     def step(self, snapshot: Snapshot, now: float) -> list[Change]:
-        """Decides which nodes hold the images that are due, and removes expired images.
+        """The changes for the images that were touched, whose next check is due, or that exceed the limits in `garbage`.
+
+        The changes add and release holders, remove the names of expired images, and remove the images that nothing needs.
 
         `now` is the wall-clock time. Call `touch_all` if the changes are not committed."""
         images = catalog.table(snapshot)
@@ -136,7 +138,9 @@ def can_hold_images(node: Node | None) -> bool:
 
 
 def missing_holder_count(snapshot: Snapshot, image: Image, variant: ImageVariant) -> int:
-    """How many more nodes should keep the variant. The goal is at most the number of nodes that could, and at least one."""
+    """How many more holders the variant needs. 0 if the image is expendable, or has neither a name nor a use.
+
+    The wanted number of holders is capped at the number of nodes that can hold images, but it is at least one."""
     if image.expendable or not (image.used or image.names):
         return 0
     able = list(islice(filter(can_hold_images, snapshot.nodes), _wanted_holder_count(snapshot, image)))
@@ -216,7 +220,10 @@ def _update_or_remove_image(nodes: _HolderChooser, stored: Image, now: float, *,
 
 
 def _expendable_at(snapshot: Snapshot, image: Image, *, was_needed: bool) -> float | None:
-    """When an image that a deployment has built becomes expendable. None if the image is needed, or if a user named it."""
+    """The wall-clock time at which an image that a deployment has built becomes expendable.
+
+    None if the image is used, is the base of a used image, has no name, or got a name from a user. Unless it `was_needed`
+    before, it is kept for DEPLOY_TIMEOUT after it got its newest name, because the deployment may be about to use it."""
     is_deployed = bool(image.names) and all(name.HasField("last_build") for name in image.names)
     if not is_deployed or image.used or catalog.images_built_on(snapshot, image):
         return None
@@ -275,7 +282,9 @@ def _add_likely_nodes_as_holders(nodes: _HolderChooser, image: Image, variant: I
 
 
 def _add_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, missing: int, now: float) -> float | None:
-    """Adds holders until `missing` nodes fetch the variant. Returns the time at which the first fetch times out, or None."""
+    """Adds unconfirmed holders until the number of nodes that are fetching the variant reaches `missing`.
+
+    Returns the time at which the first fetch times out, or None if no node is fetching."""
     snapshot, usable = nodes.snapshot, _usable_holders(nodes.snapshot, variant)
     fetching = _fetching_holders(snapshot, variant, now)
     for _ in range(missing - len(fetching)):

@@ -24,7 +24,10 @@ MAX_VARIANTS = 16  # of one image
 
 
 def publishable_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
-    """The references as NAME:TAG. Raises InvalidArgument, and FailedPrecondition if the swarm cannot publish them."""
+    """The references as NAME:TAG, without duplicates.
+
+    Raises InvalidArgument if one is malformed or has a registry or a digest. Raises FailedPrecondition if the swarm has a
+    default registry."""
     if references and not catalog.can_publish_names(snapshot):
         raise FailedPrecondition(
             "this swarm has a default registry, so it does not store images itself; push the image to that registry"
@@ -32,15 +35,15 @@ def publishable_names(snapshot: Snapshot, references: Sequence[str]) -> list[str
     for reference in references:
         if not swarm_name(reference) or parse_image_reference(reference).digest:
             raise InvalidArgument(
-                f'"{reference}" cannot name an image of the swarm; write NAME or NAME:TAG, without a registry'
+                f'"{reference}" cannot name an image of the swarm; write NAME or NAME:TAG, without a registry or digest'
             )
     return list(dict.fromkeys(map(swarm_name, references)))
 
 
 def image_from_variants(variants: Sequence[ImageVariant]) -> Image:
-    """Builds an `Image` without names from one variant for each platform. Raises InvalidArgument.
+    """Builds an `Image` without names from one variant for each platform.
 
-    The same variants always give the same digest."""
+    The same variants always give the same digest. Raises InvalidArgument if two variants have the same platform."""
     by_platform = {show_platform(variant.platform): variant for variant in variants}
     if len(by_platform) < len(variants):
         platforms = ", ".join(show_platform(variant.platform) for variant in variants)
@@ -70,8 +73,8 @@ def publish(
 ) -> list[Change]:
     """The changes that store the image `offered`, and move the `names` to it from other images.
 
-    `offered` comes from `image_from_variants`, and its holders must already have it. The first change writes this image. Raises
-    ResourceExhausted."""
+    `offered` comes from `image_from_variants`, and its holders must already have it. The first change writes this image.
+    Raises ResourceExhausted if the swarm would have too many images, or the image too many names."""
     images = catalog.table(snapshot)
     stored = images.get(offered.id)
     if stored is None and len(images) >= MAX_IMAGES:
@@ -104,8 +107,9 @@ def publish(
 def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inputs: str, now: float) -> list[Change]:
     """The changes that publish a built image under the `names`.
 
-    If another node built the name's current image from the same `inputs`, and it is still available, the name stays on that
-    image. Each node has its own build cache, so a deploy through another node would otherwise restart all services."""
+    If another node built the first name's current image from the same `inputs`, and a node can still send that image, it gets
+    the names instead of `offered`. Each node has its own build cache, so the same inputs give another image id there. A deploy
+    through another node would therefore restart all services if the names moved."""
     if not inputs or not names:
         return publish(snapshot, offered, names, now)
     build = LastBuild(inputs=inputs, node_id=offered.variants[0].holders[0].node_id, image_id=offered.id)
@@ -134,8 +138,8 @@ def hidden_docker_hub_image_warnings(snapshot: Snapshot, names: Collection[str])
         outside = sorted(user for user, each in containers.items() if each.image_digest and not each.image_in_swarm)
         if outside and catalog.by_name(snapshot, name) is None:
             warnings.append(
-                f"{name} now hides the image of that name on Docker Hub, also for the next update of "
-                f"{some_of(outside)}; `swarmctl image rm {name}` undoes that"
+                f"{name} now means the swarm's own image instead of Docker Hub's, so the next update of {some_of(outside)} "
+                f"will use it; to go back to Docker Hub's image, run `swarmctl image rm {name}`"
             )
     return warnings
 
@@ -163,7 +167,9 @@ def find_image(snapshot: Snapshot, reference: str) -> Image:
 
 
 def unpublish(snapshot: Snapshot, reference: str, *, force: bool) -> list[Change]:
-    """The change that removes a name from its image. Raises NotFound, and InUse if services use the name, unless forced."""
+    """The change that removes a name from its image.
+
+    Raises NotFound if no image has the name. Without `force`, raises InUse if services use the swarm's image by that name."""
     image, name = find_image(snapshot, reference), swarm_name(reference)
     users = sorted(
         each.spec.name

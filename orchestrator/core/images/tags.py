@@ -3,10 +3,12 @@
 A *source* is the setting that makes a stack follow its images. The leader polls their tags, and deploys each new digest as a
 new *release* (version) of the stack.
 
-A digest gets at most one release. If that fails, or the services no longer run the digest afterwards, it is never
-released again. A digest's age counts from when the leader first saw it, because publishers choose the dates in images.
+A digest gets at most one release. If that release fails, or the services stop running the digest afterwards, the digest is
+never released again. A source may demand a minimum age of a digest. That age is measured from when the leader first saw
+the digest, because a publisher can write any date into an image.
 
-A *rehearsal* tries a release on a clone of the stack. If it fails, nothing has changed, so `source sync` repeats it.
+A *rehearsal* tries a release on a clone of the stack. A failed rehearsal leaves the stack unchanged, so
+`swarmctl source sync` may try that digest again.
 """
 
 from collections.abc import Callable, Mapping

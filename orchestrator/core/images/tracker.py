@@ -6,8 +6,9 @@ known, a few nodes download the image from its registry and the others wait.
 Nothing here is stored. Nodes repeat their whole state in each request, so a new leader learns it within one *period*,
 the time between two requests. A pull from the registry or a transfer from a holder is forgotten if its node stays silent.
 
-Workers may send false reports. So one node can occupy only one of the pulls, and only some of a holder's uploads. If a
-node reports that a holder has failed, only that node stops using the holder.
+Workers may send false reports. So a node can take only one of an image's MAX_PULLS concurrent pulls, and at most
+MAX_UPLOADS_TO_ONE of a holder's uploads. If a node reports that a holder has failed, only that node stops using the holder.
+The other nodes merely prefer holders with fewer such reports.
 """
 
 import math
@@ -37,7 +38,7 @@ class ImageKey(NamedTuple):
 
 
 class SourceAdvice(NamedTuple):
-    """Where a node should get an image next. If all fields are empty, the node continues or waits."""
+    """Where a node should get an image next. If all fields are empty, it continues its current download, or else waits."""
 
     peer_id: str = ""
     pull: bool = False

@@ -26,10 +26,10 @@ from orchestrator.core.store import Snapshot
 
 
 def may_fetch_image(snapshot: Snapshot, node: Node, digest: str, *, permitted: bool) -> bool:
-    """Whether the node may fetch the image. A node may fetch the images of its tasks, and those that it must keep.
+    """Whether the node may fetch the image. True for the images of its tasks, and those it was chosen to store for the swarm.
 
-    A manager may fetch all of the swarm's own images. So may a `permitted` worker, which pulls or builds for an
-    administrator."""
+    A manager may fetch all of the swarm's own images. So may a worker if `permitted` is set, which means that it is pulling
+    or building for an administrator."""
     if catalog.by_digest(snapshot, digest) is not None and (permitted or node.role == NODE_ROLE_MANAGER):
         return True
     return catalog.is_chosen_holder(snapshot, node.id, digest) or any(
@@ -38,9 +38,9 @@ def may_fetch_image(snapshot: Snapshot, node: Node, digest: str, *, permitted: b
 
 
 def likely_holders(snapshot: Snapshot, node: Node, digest: str, service_ids: Iterable[str] = ()) -> set[str]:
-    """The ids of the nodes of the same architecture that run the services for which `node` needs the image.
+    """The ids of the nodes that have the architecture of `node`, and a ready, starting or running task with the image.
 
-    These are the services of its tasks, and those with the `service_ids`."""
+    Only some services are searched: those whose tasks on `node` use the image, and those with the `service_ids`."""
     found = {
         task.node_id
         for service_id in {*service_ids, *(task.service_id for task in _tasks_using_image(snapshot, node, digest))}

@@ -58,7 +58,7 @@ def verification_id(snapshot: Snapshot, use: ImageUse) -> str:
 def find_trust_violations(
     snapshot: Snapshot, uses: Iterable[ImageUse]
 ) -> Iterator[tuple[ImageUse, TrustRuleSpec, Verification]]:
-    """Yields each image that is not known to be signed as its trust rule demands, with that rule and what is known."""
+    """Yields each image that is not known to be signed as its trust rule demands, with that rule and its verification."""
     if not has_trust_rules(snapshot):
         return
     for use in dict.fromkeys(uses):

@@ -48,13 +48,16 @@ def _object_whose_backups_use(snapshot: Snapshot, secret: str) -> Subject | None
 
 
 def check_swarm_backup_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.ClusterSpec, peer: Peer) -> None:
-    """Checks a change of the swarm's own backups.
+    """Checks a change of the backup plan for the swarm's own state.
 
-    These backups contain the CA's key, so only a caller who may export that key may say where they go. Raises
-    PermissionDenied, NotFound, InvalidArgument."""
+    These backups contain the CA's key, so this raises PermissionDenied unless the caller may export that key. Raises NotFound
+    if the plan's secret does not exist, and InvalidArgument if the plan or the secret's content is invalid."""
     if new.HasField("backups") and new.backups != old.backups:
         if not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", old)):
-            raise PermissionDenied("backups: they contain the key of the swarm's CA, so run this on a manager's host")
+            raise PermissionDenied(
+                "backups: the swarm's backups contain the key of the swarm's CA, so their settings can be changed only on a "
+                "manager's host; run the command there"
+            )
         check_plan(new.backups)
         check_backup_secret(snapshot, new.backups)
 
@@ -69,7 +72,8 @@ def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:
 def check_secret_still_opens_backups(snapshot: Snapshot, old: types.FileSpec, new: types.FileSpec) -> None:
     """Refuses a secret's new content if it would lock the swarm out of its backups.
 
-    Raises InvalidArgument, FailedPrecondition."""
+    Raises FailedPrecondition if the password of existing backups would change, and InvalidArgument if the new content is
+    malformed or lacks credentials that the backups need."""
     if _object_whose_backups_use(snapshot, old.name) and is_text(old.data):
         check_encoding(old.name, new.data)
     for subject in objects_with_backups(snapshot):
@@ -82,7 +86,11 @@ def check_secret_still_opens_backups(snapshot: Snapshot, old: types.FileSpec, ne
         except InvalidArgument:
             continue  # the new content repairs the secret
         if set(before) - set(after) and status.HasField("contents_at") and WRONG_PASSWORD not in status.problem:
-            quotes = "The quotes, spaces and comment in that line must stay too. " if len(before) > 1 else ""
+            quotes = (
+                "Any quotes, spaces and comment in the RESTIC_PASSWORD line must also stay unchanged. "
+                if len(before) > 1
+                else ""
+            )
             raise FailedPrecondition(
                 f'secret "{old.name}" cannot change: another RESTIC_PASSWORD cannot open the backups in {plan.target}. '
                 f"{quotes}To change the password, run `restic key add` on each repository, create another secret, and then: "
@@ -99,7 +107,7 @@ def _command_to_update_plan(subject: Subject) -> str:
 
 
 def find_volume_with_backup_plan(snapshot: Snapshot, name: str) -> types.Volume:
-    """The volume of this name. Raises FailedPrecondition unless it has scheduled backups."""
+    """The volume of this name. Raises FailedPrecondition if it does not exist or has no backup target."""
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is None or not volume.spec.backups.target:
         raise FailedPrecondition(
@@ -110,7 +118,9 @@ def find_volume_with_backup_plan(snapshot: Snapshot, name: str) -> types.Volume:
 
 
 def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
-    """The change that asks for a backup of the volume now. Raises FailedPrecondition."""
+    """The change that asks for a backup of the volume now.
+
+    Raises FailedPrecondition if the volume has no backup target, or if a backup cannot start at present."""
     changed = copy_of(find_volume_with_backup_plan(snapshot, name))
     if is_on_standby(snapshot.cluster) or is_primary_lost(snapshot, changed) or changed.home.conflict:
         raise FailedPrecondition(f'volume "{name}" cannot be backed up: {why_backup_cannot_start(snapshot, changed)}')
@@ -119,7 +129,9 @@ def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
 
 
 def record_restore_from_backup(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]:
-    """The change that records that the volume was restored from a backup. Raises FailedPrecondition."""
+    """The change that records that the volume was restored from a backup.
+
+    Raises FailedPrecondition if the volume has no backup target."""
     changed = copy_of(find_volume_with_backup_plan(snapshot, name))
     changed.rewind.CopyFrom(rewind)
     if node := snapshot.nodes.get(changed.home.node_id):  # the restore shows that this node has the repository

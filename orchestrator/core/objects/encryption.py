@@ -50,7 +50,7 @@ def _check_wireguard_ports_free(snapshot: Snapshot, what: str) -> None:
         if not service.removing and (port := published_wireguard_port(service.spec.ports)):
             raise FailedPrecondition(
                 f'{what} cannot be encrypted: encryption needs port {port}/udp, which service "{service.spec.name}" '
-                "publishes; publish another port first"
+                "publishes; first change that service to publish another port"
             )
 
 

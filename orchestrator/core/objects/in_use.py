@@ -36,8 +36,8 @@ def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") 
     """Raises InUse if a service uses the object, or an unfinished update or release may return to a spec that uses it.
 
     `stack` is the stack that owns the object. Its own releases do not prevent the removal, because they can create the
-    object again. While a release removes what the stack no longer has (`--prune`), the unfinished updates of the
-    stack's services do not prevent it either."""
+    object again. While a release removes the objects that are no longer in the stack's file (`--prune`), the
+    unfinished updates of the stack's services do not prevent the removal either."""
     check_unused(snapshot, what, uses)
     is_pruned = any(release.pruning for release in snapshot.releases.named(stack))
     for service in snapshot.services:

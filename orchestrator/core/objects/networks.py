@@ -20,7 +20,8 @@ from orchestrator.validation.networks import overlapping, parse_subnet
 def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSource) -> list[Change]:
     """The change that creates a network from a valid `spec`. Later, the allocator chooses the missing settings.
 
-    Raises AlreadyExists, FailedPrecondition (encryption), and InvalidArgument if the subnet overlaps a host's network."""
+    Raises AlreadyExists if the name or part of the subnet is taken, or if `spec` asks for a second ingress network. Raises
+    FailedPrecondition if the network cannot be encrypted, and InvalidArgument if the subnet overlaps a host's network."""
     if snapshot.networks.by_name(spec.name) is not None:
         raise AlreadyExists(f'network "{spec.name}" exists already; choose another name')
     ingress = snapshot.networks.ingress() if spec.ingress else None
@@ -41,8 +42,8 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
             if hidden.overlaps(subnet) and not is_summary(hidden):
                 raise InvalidArgument(
                     f'subnet: network "{spec.name}": {spec.subnet} overlaps {hidden}, a network of node '
-                    f'"{node_name(nodes[0])}", which its containers could then not reach; choose another subnet, or let the '
-                    "swarm choose"
+                    f'"{node_name(nodes[0])}", which containers on the new network could not reach; choose another subnet, '
+                    "or let the swarm choose"
                 )
         other = overlapping(subnet, snapshot.networks)
         if other is not None:
@@ -80,7 +81,8 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
             if allocation.attachment.network_id == network.id:
                 container = next(iter(allocation.request.names), allocation.request.container_id[:12])
                 raise InUse(
-                    f'network "{name}": container "{container}" on node "{node_name(node)}" uses it; remove it first'
+                    f'network "{name}": container "{container}" on node "{node_name(node)}" uses it; '
+                    "remove that container first"
                 )
     _check_no_tasks_attached(snapshot, network)
     return [Remove(kinds.NETWORK, network.id)]

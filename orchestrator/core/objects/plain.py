@@ -144,7 +144,8 @@ def update_object(
 ) -> list[Change]:
     """Checks the new spec, and updates an object of this kind.
 
-    Raises NotFound, Conflict (another version), InvalidArgument."""
+    Raises NotFound if there is no such object, Conflict if the request refers to an outdated version of it, and InvalidArgument
+    if the spec is invalid or has another name."""
     stored = find(snapshot, kind, request.reference)
     name = stored.spec.name
     if snapshot.table(kind).is_outdated(stored):
@@ -207,7 +208,8 @@ def _make_uses_object_predicate(snapshot: Snapshot, kind: Kind[Any], obj: Any) -
 def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]:
     """Removes all versions of an object, and the objects that depend on it.
 
-    Raises InUse, and what the kind's `removal` check raises."""
+    Raises InUse if a service uses the object, or an unfinished update or release may need it. The kind's `removal` check may
+    also refuse the removal."""
     versions, uses = snapshot.table(kind).versions(obj.spec.name), _make_uses_object_predicate(snapshot, kind, obj)
     check_removable(snapshot, f'{kind.name} "{obj.spec.name}"', uses, obj.spec.labels.get(STACK_LABEL, ""))
     PLAIN[kind].removal(snapshot, obj)

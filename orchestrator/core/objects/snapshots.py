@@ -43,7 +43,7 @@ def are_volume_snapshots_due(release: Release) -> bool:
 def plan_volume_snapshots(snapshot: Snapshot, release: Release) -> VolumeSnapshotPlan:
     """Decides which volume snapshots each node takes before a release.
 
-    Raises SwarmError if a node cannot take its volume snapshots. Volumes without files on any node need none."""
+    Raises Unavailable if a node that must take one is down. A volume that exists on no node yet gets no snapshot."""
     running = [each.spec for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == release.stack]
     specs = [*running, *release.contents.services]
     skipped = {

@@ -48,7 +48,7 @@ def _check_has_tags_to_follow(snapshot: Snapshot, spec: SourceSpec) -> None:
         if f"{spec.name}_{name}" not in names:
             raise FailedPrecondition(
                 f'stack "{spec.name}" has no service "{name}" whose image is a tag in a registry; '
-                "deploy that service first, or follow another"
+                "deploy that service first, or name another service"
             )
     if not names:
         raise FailedPrecondition(

@@ -1,4 +1,4 @@
-"""Checks that a team's prefixes do not cover the name of an image that other services pull from Docker Hub.
+"""Checks that a team would not own the name of an image that services outside the team pull from Docker Hub.
 
 A team owns the stacks and images whose names begin with one of its *prefixes*. Without this check, its members could
 publish an image of that name in the swarm. It would replace Docker Hub's image at the next deployment of those services.
@@ -15,12 +15,12 @@ from orchestrator.core.store import Snapshot
 
 
 def check_new(snapshot: Snapshot, spec: TeamSpec) -> None:
-    """Checks that a new team can have its prefixes. Raises InUse."""
+    """Raises InUse if a prefix of the new team matches a Docker Hub image that a service outside the team uses."""
     _check_prefixes(snapshot, spec, set(prefixes_of(spec)))
 
 
 def check_update(snapshot: Snapshot, stored: TeamSpec, spec: TeamSpec) -> None:
-    """Checks that the team can have the prefixes that the update adds. Raises InUse."""
+    """Raises InUse if a prefix that the update adds matches a Docker Hub image that a service outside the team uses."""
     _check_prefixes(snapshot, spec, set(prefixes_of(spec)).difference(prefixes_of(stored)))
 
 
@@ -37,6 +37,7 @@ def _check_prefixes(snapshot: Snapshot, team: TeamSpec, prefixes: set[str]) -> N
             # A team never owns the image that is named by its prefix alone.
             if not (image.registry or container.image_in_swarm) and name not in prefixes and is_prefixed(name):
                 raise InUse(
-                    f'team {team.name} could replace the image "{name}", which service "{service.spec.name}" '
-                    "runs outside the team; choose another name or prefix, or write docker.io/ before that image"
+                    f'team {team.name} would own the image name "{name}", so its members could replace the image of service '
+                    f'"{service.spec.name}", which is outside the team; choose another name or prefix for the team, or write '
+                    "docker.io/ before the image name in that service"
                 )

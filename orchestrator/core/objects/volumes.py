@@ -5,7 +5,7 @@ driver options, the service's next tasks would get other storage. So that declar
 name. (`Mount.declared` refers to the declaration that existed when the service was created, or when its tasks last
 changed.)
 
-A volume with copies or backups has a *primary node*, whose files are in use.
+A volume with backups, or with copies on other nodes, has a *primary node*: the node on which tasks read and write it.
 """
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
@@ -29,7 +29,7 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
 
     Raises SwarmError."""
     if not is_volume_name(spec.name):
-        raise InvalidArgument(f"name: {spec.name!r} is too short; no task could mount this volume")
+        raise InvalidArgument(f"name: {spec.name!r} is too short; a volume's name needs at least two characters")
     check_backup_secret(snapshot, spec.backups)
     check_labelled_volume_has_one_writer(snapshot, spec)
     mounts = [each for one in snapshot.services for each in volume_mounts(one.spec.task) if each.source == spec.name]
@@ -87,5 +87,5 @@ def check_one_primary_node(snapshot: Snapshot, name: str) -> None:
         nodes = " and ".join(sorted(map(snapshot.nodes.name_of, primaries)))
         raise FailedPrecondition(
             f'the volumes "{name}" on {nodes} are different ones, each with its own files; '
-            "this works only if a single node has the volume"
+            "copies, backups and moves need a volume that only one node uses, so give each replica its own volume name"
         )

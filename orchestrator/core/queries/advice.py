@@ -1,4 +1,4 @@
-"""Looks up what the advice in messages to users needs: where an object's settings come from, and how to name a node."""
+"""Helps to write the advice in messages to users: finds the stack that defines an object, and names and quotes nodes."""
 
 from collections.abc import Iterable, Mapping
 

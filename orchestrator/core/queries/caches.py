@@ -1,7 +1,8 @@
 """Finds the named volumes that are caches because of the paths at which they are mounted. Pure.
 
 A *cache* is a volume whose files may be lost, so its tasks may start with an empty one on any node. A *cache path* has
-a directory named `cache` or `.cache` in it. Only the managers know this rule, so nodes keep the files of a cache.
+a directory named `cache` or `.cache` in it. Only the managers know this rule, so a node keeps the files of a cache like
+those of any other volume.
 `roles.is_cache_volume` has the whole rule: it adds that the volume of a database is never a cache.
 """
 

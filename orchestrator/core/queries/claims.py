@@ -48,7 +48,7 @@ class SlotResourceClaim:
 
 
 def resource_claim_of_exited_task(snapshot: Snapshot, exited: Task) -> SlotResourceClaim | None:
-    """The resources and ports that an exited task keeps on its node.
+    """The resources and host ports of an exited task that its slot keeps on the node for the next task.
 
     None if the task had neither reservations nor host ports, or if it has low priority, as the tasks of a
     cloned stack have."""
@@ -155,5 +155,5 @@ def _claim_unneeded_by_successor(
 
 
 def claim_sort_key(claim: SlotResourceClaim) -> tuple[int, str]:
-    """Sorts claims that compete for the same resources. That of the newest task comes first, because it held them last."""
+    """Sorts claims that compete for the same resources. The newest task's claim comes first, as that task held them last."""
     return -claim.task.meta.created_index, claim.task.id

@@ -6,9 +6,9 @@ an option of a route that keeps visitors out: `basic-auth`, `allow` or `login`.
 Only the proxies get these routes, and the clone's specs stay as they were written. So no command can forget a guard,
 and a guard that production adds later applies at once.
 
-A clone has other domains, so routes are matched by the path that the tasks receive. A path is guarded if production
-guards it on a domain of the same service, unless a route there makes exactly this path public. A route of the clone with a
-guard of its own stays as it is.
+A clone has other domains, so routes are matched by the path that the tasks receive. The clone guards a path if
+production guards it on a domain of the same service, unless another route of production makes exactly this path public.
+A route of the clone that has a guard of its own is left unchanged.
 """
 
 from collections import defaultdict
@@ -38,7 +38,7 @@ def spec_with_effective_routes(snapshot: Snapshot, spec: ServiceSpec) -> Service
 
 
 def _guarded_routes(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) -> Iterator[Route]:
-    """Yields the clone's route with production's guards, and a route for each subpath that has other guards there."""
+    """Yields the clone's route with production's guards, and a route for each subpath that production guards differently."""
     if route.redirect or guards_of(route) or is_closed(route):
         yield route
         return
@@ -103,6 +103,8 @@ def _production_routes_by_path(snapshot: Snapshot, clone: Stack, originals: Sequ
 
 def _production_route_for(by_path: RoutesByTaskPath, task_path: str, path: str, domains: int) -> Route | None:
     """The production route whose guards the clone copies for a path. None if production has no route for the path.
+
+    `path` is the path that visitors request, and `task_path` is the path that the tasks receive.
 
     `domains` is the number of domains on which the clone serves the path without a guard. If production has fewer
     public routes than that, one of these domains may correspond to a guarded domain of production. To be safe, a guarded

@@ -68,7 +68,7 @@ def closed_egress() -> Egress:
 
 
 def clone_egress(clone: StackCopy, of_team: Egress) -> Egress:
-    """The egress rules of a clone: the destinations that its user has allowed, as far as its team may reach them."""
+    """The egress rules of a clone: they allow only the destinations in `clone.egress` that its team's rules allow too."""
     egress = closed_egress()
     for text in clone.egress:
         subnet, port = parse_destination(text)

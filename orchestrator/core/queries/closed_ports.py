@@ -14,8 +14,9 @@ def has_route_to_closed_port(service: Service, task: Task) -> bool:
 
 
 def append_or_clear_route_problem(service: Service | None, shown: Task) -> None:
-    """Appends the task's `route_problem` to its status message, or clears it if all routes now lead to open ports.
+    """Appends the task's `route_problem` to its status message, unless all routes now lead to open ports.
 
+    If they all do, the status's `route_problem` and `cause` are cleared instead.
     `shown` is changed in place, so it must be a copy of the stored task."""
     if service is not None and _listens_on_all_route_ports(service, shown):
         shown.status.ClearField("cause")
@@ -25,7 +26,7 @@ def append_or_clear_route_problem(service: Service | None, shown: Task) -> None:
 
 
 def _listens_on_all_route_ports(service: Service, task: Task) -> bool:
-    """Whether the task has opened the ports of all routes that the service has now."""
+    """Whether the task started with a closed port, but the service's current routes all lead to ports that it has opened."""
     status = task.status
     return status.cause == TASK_CAUSE_ROUTE_CLOSED and all(
         route.port in status.open_ports for route in service.spec.routes

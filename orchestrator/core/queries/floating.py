@@ -1,4 +1,4 @@
-"""Says which nodes may hold the floating addresses, and what they need to know to elect one among them. Pure.
+"""Says which nodes may hold the floating addresses, and builds the settings with which they elect the holder. Pure.
 
 A *floating address* is an IP address that moves to a healthy proxy node.
 """

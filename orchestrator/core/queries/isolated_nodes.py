@@ -1,8 +1,8 @@
 """Keeps tasks from reaching the outside while an operator tests the restore of a swarm. Pure.
 
 A swarm that was restored at a new address is *isolated* (`swarm.rules.restores`): its new nodes block their tasks'
-outgoing connections. A task that could bypass this block does not start. A worker of the original swarm connects only if
-the operator tells it to, so its tasks are not limited.
+outgoing connections. A task that could bypass this block does not start. A worker of the original swarm joins the restored
+one only if the operator tells it to, so the tasks on such a worker are not blocked.
 """
 
 from collections.abc import Iterator
@@ -45,7 +45,7 @@ def isolated_nodes_refusing_task(snapshot: Snapshot, spec: TaskSpec) -> dict[str
     way = next(_isolation_bypasses(snapshot, spec), "") if is_isolated(snapshot.cluster) else ""
     if not way:
         return {}
-    waiting = Waiting(f"it could reach the outside through {way}, and {ON_STANDBY}")
+    waiting = Waiting(f"it could reach hosts outside the swarm through {way}, and {ON_STANDBY}")
     return {node.id: waiting for node in snapshot.nodes if is_isolated_node(snapshot, node.id)}
 
 
@@ -64,9 +64,9 @@ def _isolation_bypasses(snapshot: Snapshot, spec: TaskSpec) -> Iterator[str]:
 def _settings_with_host_access(container: ContainerSpec) -> Iterator[str]:
     """Yields each setting that lets the container change its address or act on its host."""
     if container.privileged:
-        yield "its privileges"
+        yield "its privileged mode"
     if container.host_pid:
-        yield "the host's processes"
+        yield "the host's PID namespace"
     for name in container.capabilities_add:
         if capability_name(name) in _BYPASSING_CAPABILITIES:
             yield f"the capability {name}"

@@ -43,8 +43,9 @@ def find_node(snapshot: Snapshot, reference: str, *, to_remove: bool = False) ->
     A host that left and joined again has two nodes with its name, and the old one is down. The name then means the new
     node, or the old one if `to_remove` is set.
 
-    A host chooses its own name, and two rules keep it from posing as another node. A name stays ambiguous if the node
-    that is down went down more than REJOIN_MARGIN seconds after the other one joined. And a short id wins over a name."""
+    A host chooses its own name, and two rules keep it from posing as another node. First, the name stays ambiguous
+    if the old node was still up more than REJOIN_MARGIN seconds after the new one joined. Second, if `reference` is both
+    a name and the beginning of an id, the id wins, provided that `reference` has at least SHORT_ID_LENGTH characters."""
     named = snapshot.nodes.named(reference)
     if named and len(reference) >= SHORT_ID_LENGTH and snapshot.nodes.with_id_prefix(reference):
         named = ()
@@ -118,11 +119,13 @@ def _find_unique[ObjectT: StoreObject](
         )
         raise NotFound(f'{kind} "{reference}" was not found; {advice}')
     ids = some_of(sorted(obj.id for obj in found), MAX_LISTED)
-    raise InvalidArgument(f'{kind} "{reference}" is ambiguous: it could be {ids}; give more of the id')
+    raise InvalidArgument(
+        f'{kind} "{reference}" is ambiguous: it could be {ids}; give the full id of the one that you mean'
+    )
 
 
 def _suggest_full_name(objects: Iterable[Any], key: str) -> str:
-    """Suggests the names STACK_KEY to a user who typed only the key from a Compose file. Empty if no stack has it."""
+    """Suggests full names, such as `shop_web`, to a user who typed only `web`. Empty if no stack has such an object."""
     names = {obj.spec.name for obj in objects if obj.spec.name == f"{obj.spec.labels.get(STACK_LABEL, '')}_{key}"}
     return f"did you mean {' or '.join(sorted(names)[:MAX_LISTED])}?" if names else ""
 

@@ -48,7 +48,7 @@ class Reason(enum.Enum):
     SHUTTING_DOWN = ("is shutting down", "are shutting down")
     DISK = ("has a full disk", "have full disks")
     CONSTRAINT = ("does not meet the constraint", "do not meet the constraints")
-    PLATFORM = ("has another platform", "have another platform")
+    PLATFORM = ("has an unsupported platform", "have an unsupported platform")
     VERSION = ("runs a version that is too old", "run a version that is too old")
     ENCRYPTION_ERROR = ("cannot encrypt", "cannot encrypt")
     NO_KEY = ("has no encryption key yet", "have no encryption key yet")
@@ -58,7 +58,7 @@ class Reason(enum.Enum):
     GENERIC = ("lacks free resources", "lack free resources")
     AVOIDED = ("runs a service that must stay apart from it", "run a service that must stay apart from it")
     HOST_PORT = ("uses the host port already", "use the host port already")
-    REPLICAS = ("has the maximum of replicas", "have the maximum of replicas")
+    REPLICAS = ("has reached the limit of replicas per node", "have reached the limit of replicas per node")
 
 
 _UNAVAILABLE = {AVAILABILITY_DRAIN: Reason.DRAINED, AVAILABILITY_PAUSE: Reason.PAUSED}
@@ -149,8 +149,8 @@ class NodeRequirements:
     def why_node_has_no_room(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
         """Why the node has no room for the task, or None. `tally` counts the node's tasks and free resources.
 
-        The node may lack resources or host ports, have the most replicas allowed, or run a service that must stay apart.
-        A node that fails this check also fails it for all later tasks of the group that is being placed."""
+        The node may lack resources or host ports, run the maximum number of replicas, or break an anti-affinity rule.
+        A node that fails this check also fails it for all identical tasks that the scheduler places next."""
         if (self.avoid or tally.avoided) and (names := tally.conflicting_services(task.service_name, self.avoid)):
             refusals.avoided.update(names)
             return Reason.AVOIDED
@@ -185,7 +185,9 @@ def requirements_of_spec(spec: TaskSpec, key: RequiredMeshKey | None = None) -> 
 
 
 def all_node_requirements(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> NodeRequirements:
-    """All that a task spec requires of a node, including what the tasks' networks, volumes and team require."""
+    """The requirements of the task spec, and those that come from the service's networks, ports, volumes and team.
+
+    For a service with low priority, the CPU and memory reservations are left out."""
     demand = replace(
         requirements_of_spec(spec, mesh_key_for_tasks(snapshot, service_id, spec)),
         plugins=volume_plugins_of(snapshot, spec),
@@ -240,7 +242,7 @@ def _describe_mismatch(reason: Reason, refusals: Refusals, demand: NodeRequireme
             of_nodes = ", ".join(sorted(refusals.platforms))
             detail = f"{of_nodes}; the image has {show_platforms(demand.platforms)}" if demand.platforms else of_nodes
         case Reason.VERSION:
-            detail = f"it does not know {demand.version.field}"
+            detail = f"it does not support {demand.version.field}"
         case Reason.PLUGIN:
             detail = refusals.plugin_error or f"{refusals.missing_plugin} is not installed or not enabled"
         case Reason.ENCRYPTION_ERROR:

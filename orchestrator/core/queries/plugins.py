@@ -1,4 +1,4 @@
-"""Which volume plugins tasks need, and what the nodes report about them."""
+"""Finds the volume plugins that a task needs, and the state of each plugin on the nodes."""
 
 from swarm.specs.storage.volumes import driver_name, plugin_of
 from swarm.v1.plugins_pb2 import Plugin, PluginOnNode

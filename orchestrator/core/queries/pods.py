@@ -92,7 +92,9 @@ def raise_suppressed_pod_error(snapshot: Snapshot, service_id: str) -> None:
 
 
 def _main_or_self(services: ServiceTable, service_id: str) -> Service | None:
-    """The service whose network namespace this one shares, or the service itself if it has its own."""
+    """The service whose network namespace this one shares, or the service itself if it has its own.
+
+    None if either service does not exist, or if this one is being removed."""
     if (service := services.get(service_id)) is None or service.removing:
         return None
     return services.by_name(partner) if (partner := partner_of(service.spec.task)) else service
@@ -138,7 +140,9 @@ def next_sidecar_revision_ids(snapshot: Snapshot, service_id: str, old: Task | N
 
 
 def sidecar_task(snapshot: Snapshot, service_id: str, partner: Task) -> Task | None:
-    """The sidecar's task beside the main task `partner`, even if it has exited. None if it is marked for shutdown."""
+    """The task of the sidecar `service_id` that belongs to the main task `partner`, even if it has exited.
+
+    Tasks that are marked for shutdown are ignored. None if the sidecar has no other task for `partner`."""
     tasks = reversed(snapshot.tasks.in_slot(service_id, slot_key(partner)))
     return next((task for task in tasks if task.partner_id == partner.id and is_wanted(task)), None)
 

@@ -5,5 +5,5 @@ from orchestrator.core.store import Snapshot
 
 
 def has_low_priority(snapshot: Snapshot, service_name: str) -> bool:
-    """Whether the service's tasks get only the resources that other tasks leave. True for the services of cloned stacks."""
+    """Whether the service's tasks may use only resources that no other task needs. True for services of cloned stacks."""
     return find_owning_clone(snapshot, service_name) is not None

@@ -4,9 +4,9 @@ The label `swarm.quorum` declares that tasks replicate each other. They form a *
 that needs a majority. Its *members* are the slots (replicas) of all services with the same name in that label.
 A slot stays a member while it has no running task, because the other members still count it.
 
-Without the label, the managers protect no majority, and never group several services. But replicas that declare a
-volume for each slot are each other's *peers*. As with members, a move keeps them on different nodes, and a drain moves
-them one after another.
+Without the label, the managers protect no majority, and never group several services. But if a service has a volume for
+each slot, its replicas are each other's *peers*. Like members, peers are kept on different nodes when one of them is
+moved, and a drain moves them one after another.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,7 @@
 """Remembers the former names of hosts.
 
-A running task may stay on a renamed host although its constraint names the old host name, if it was created before the
-renaming.
+A task that was created before its host was renamed may stay on that host, although its placement constraint asks for the
+old host name.
 """
 
 from swarm.basics.clock import seconds_of, timestamp

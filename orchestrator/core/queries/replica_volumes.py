@@ -20,7 +20,7 @@ from orchestrator.core.store import Snapshot
 
 
 class VolumeSharing(enum.Enum):
-    """What the replicas of a service do with a volume whose name is the same for all of them."""
+    """Whether replicas that mount a volume of the same name share its files on one node, or have separate files per node."""
 
     SHARED = enum.auto()  # they run on its node
     SEPARATE = enum.auto()  # they spread; those that meet on a node use one directory
@@ -53,7 +53,7 @@ def may_have_several_tasks(service: Service) -> bool:
 
 
 def volumes_written_by_all_replicas(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
-    """The sorted names of the local volumes with data to which all replicas write.
+    """The sorted names of the local volumes, other than caches, that all replicas mount as writable.
 
     Names that still have a placeholder, such as the node's name, are left out."""
     return [name for name in _volumes_shared_on_node(snapshot, spec) if "{{" not in name]
@@ -66,7 +66,7 @@ def volumes_keeping_replicas_apart(snapshot: Snapshot, service: Service) -> list
 
 
 def _volumes_shared_on_node(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
-    """The volumes with data in which two replicas on one node would write the same files."""
+    """The sorted names of the writable local volumes that two replicas on one node would share. Caches are left out."""
     names = set()
     for mount in volume_mounts(spec.task):
         if not mount.read_only and ".Task." not in mount.source and mount_pins_tasks(snapshot, mount):

@@ -39,7 +39,7 @@ def is_awaited_by_restore(snapshot: Snapshot, task: Task) -> bool:
 
 
 def describe_restore_wait(snapshot: Snapshot, stack: Stack) -> str:
-    """What a restore waits for after it has stopped the services. The text follows the words "it waits until"."""
+    """Completes the sentence "the restore waits until …", for a restore that has told the stack's services to stop."""
     restore = stack.restore
     if restore.stage == StackRestore.STAGE_STARTING:
         return (

@@ -1,7 +1,8 @@
 """Says whether a service is a database, an application, or *undeclared* (not known to be either). That is its *role*. Pure.
 
-The role decides how updates, moves and failures treat the service's data; see docs/guides/data.md. It depends only on what
-the user has declared, and on what nodes have seen. A *cache* is a volume whose files may be lost.
+The role decides how updates, moves and failures treat the service's data; see docs/guides/data.md. It depends only on the
+service's spec, the ports and volumes that nodes report for its tasks, and the role that an earlier version gave it.
+A *cache* is a volume whose files may be lost.
 """
 
 from collections.abc import Iterable
@@ -105,7 +106,9 @@ def is_cache_mount(snapshot: Snapshot, mount: types.Mount) -> bool:
 
 
 def may_keep_data(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the service has a writable mount or a `VOLUME` of its image outside the system's paths. False for a job."""
+    """Whether the service has a writable mount, or its image has a `VOLUME`. False for a job.
+
+    A tmpfs or a declared cache is ignored. So is a bind mount or anonymous volume at a path of the operating system."""
     has_mount = has_writable_mount(service.spec) or snapshot.tasks.has_task_with_anonymous_volume(service.id)
     return has_mount and not is_job(service.spec)
 
@@ -151,8 +154,8 @@ def _original_of(snapshot: Snapshot, service: types.Service) -> types.Service:
 
 
 def may_fail_with_stack(snapshot: Snapshot, service: types.Service, changing: Iterable[types.Service]) -> bool:
-    """Whether the service's update may be marked as failed when the deployment of its stack fails.
+    """Whether the service's update may be blamed for a problem of its stack, such as a firing alert or HTTP errors.
 
-    `changing` are the services that are being updated too. A database may be unable to roll back. So its update fails only
-    if all the `changing` services are databases."""
+    `changing` are the stack's services that are being updated too. A database may be unable to roll back. So its update is
+    blamed only if all the `changing` services are databases."""
     return not is_database(snapshot, service) or all(is_database(snapshot, each) for each in changing)

@@ -37,4 +37,4 @@ def login_without_console_message(snapshot: Snapshot, spec: ServiceSpec) -> str:
     names = [route_name(route) for route in open_routes(spec) if route.login]
     if not names or console_service(snapshot):
         return ""
-    return f"is closed at {some_of(names)}: login needs the console, which is off"
+    return f"lets no visitor in at {some_of(names)}, because the option `login` needs the web console, which is off"

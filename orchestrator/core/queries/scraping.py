@@ -40,7 +40,8 @@ def scrape_settings_of(service: types.Service) -> ScrapeSettings | None:
         re.fullmatch("[0-9]{1,5}", word) and 0 < int(word) < 1 << 16 for word in words
     ):
         raise InvalidArgument(
-            f"has the label {PORT_LABEL}={text[:100]!r}, which must be a port, or up to {MAX_PORTS} with commas between them"
+            f"has the label {PORT_LABEL}={text[:100]!r}, "
+            f"which must be a port number or a comma-separated list of up to {MAX_PORTS} port numbers"
         )
     path = spec.labels.get(PATH_LABEL, spec.task.container.labels.get(PATH_LABEL)) or DEFAULT_PATH
     return ScrapeSettings(tuple(dict.fromkeys(map(int, words))), "/" + path.removeprefix("/"))
@@ -51,7 +52,9 @@ def has_scrape_label(service: types.Service) -> bool:
 
 
 def services_with_scrape_label(snapshot: Snapshot) -> Iterator[tuple[types.Service, ScrapeSettings]]:
-    """The services with a valid label `prometheus.port`, each with ports and path. `status` reports invalid labels."""
+    """The services with a valid label `prometheus.port`, each with its ports and path.
+
+    Services that are being removed are skipped. So are those with an invalid label, which `swarmctl status` reports."""
     for service in snapshot.services:
         with suppress(InvalidArgument):
             if not service.removing and (scraping := scrape_settings_of(service)):
@@ -59,7 +62,9 @@ def services_with_scrape_label(snapshot: Snapshot) -> Iterator[tuple[types.Servi
 
 
 def scraped_tasks(snapshot: Snapshot, service: types.Service) -> list[types.Task]:
-    """The service's tasks that the swarm's Prometheus reads."""
+    """The service's running tasks, from which the swarm's Prometheus scrapes metrics.
+
+    Tasks that are marked for shutdown, or whose node has stopped sending heartbeats, are left out."""
     return [
         task
         for task in snapshot.tasks_except_on_silent_nodes(service.id)

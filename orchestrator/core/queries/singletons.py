@@ -3,7 +3,7 @@
 A *singleton* is a service whose task must never run twice. Its task runs only with a *lease*, the managers' permission.
 
 A task gets its lease only after all older tasks of its slot have certainly stopped. So two tasks never overlap, whatever the
-controllers decide. They only have to stop the older task.
+controllers decide. To replace a task, a controller only has to stop it and create the new one.
 
 Older tasks include those of a job's earlier runs, and all tasks of a removed service with the same name. These rules also
 apply to a task that needs a lease because it must be the only one that writes to shared storage.

@@ -3,9 +3,10 @@
 A saved copy of the managers' state has everything with which the original swarm acts on the outside: backup targets, the
 webhook, the ACME account, file servers, and a CA that its nodes trust. A swarm that was restored on a new host cannot
 know whether the original still runs. So it is *on standby*: it changes nothing through these until the operator runs
-`swarm resume`. Its services do run, but at a new address they reach nothing outside (`isolated_nodes`).
+`swarm resume`. Its services do run. But if the swarm was restored at a new address, their outgoing connections are blocked
+(`isolated_nodes`).
 
-A label of the cluster marks the standby. A new field could not, because the saved state may be in any earlier format.
+The standby is stored as a label of the cluster, not as a new field, because the saved state may be in any earlier format.
 """
 
 from swarm.rules.feature_levels import RESTORED_LABEL
@@ -14,7 +15,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, Node
 
 from orchestrator.core.store.snapshot import Snapshot
 
-RESUME = "if the original is gone for good: " + swarmctl("swarm resume")
+RESUME = "if the original swarm is gone for good: " + swarmctl("swarm resume")
 ON_STANDBY = f"this restored swarm is on standby; {RESUME}"
 
 

@@ -1,8 +1,8 @@
 """Finds the tasks that are stopping, and says how long they may take. Pure.
 
-A stopping task first waits for its connections, and then for its process. Each wait may take the grace period. The
-task's status is updated when a long wait begins, so the times here are measured from its last update. They are
-estimates for users.
+A stopping task first waits for its connections to close, and then for its process to exit. Each wait may last as long as
+the grace period. The task's status is updated when a long wait begins, so the times here are measured from its last update.
+They are estimates for users.
 """
 
 from datetime import UTC, datetime

@@ -132,8 +132,8 @@ def tally_node(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
     """Counts the tasks and free resources of one node.
 
     A stopping task holds its resources until it has exited. They may then stay reserved for the task that replaces it
-    (`claims`). `without` is the id of a service's revision; what its tasks use is counted as free. So are the CPU and
-    memory reservations of tasks with low priority (see `scheduler.preemption`)."""
+    (`claims`). `without` is the id of a service's revision, whose tasks' resources and ports are treated as free. So are
+    the CPU and memory reservations of tasks with low priority (see `scheduler.preemption`)."""
     resources = node.description.resources
     made = NodeTally(node, resources.nano_cpus, resources.memory_bytes - node.description.memory_reserve_bytes, 0)
     for (revision_id, is_wanted), count in snapshot.tasks.count_resource_holders(node.id).items():

@@ -21,7 +21,7 @@ def constraints_of(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
 def limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
     """The limits that a service's tasks get from its team.
 
-    In a cloned stack, the tasks also get copies of their host paths, and may connect only where the clone allows."""
+    In a cloned stack, the tasks also mount copies instead of the real host paths, and obey the clone's egress rules."""
     limits = team_limits_for(snapshot, service_name)
     if stack := find_owning_clone(snapshot, service_name):
         limits.copies_host_paths = True

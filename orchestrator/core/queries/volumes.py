@@ -3,7 +3,7 @@
 A volume's *declaration* is its options, as the managers store them. A *cache* is a volume whose files may be lost.
 
 The shared functions `binds` and `holds_data` read only specs, so nodes and clients can use them. The managers also know
-which volumes are caches because of their mount paths (`caches`). The functions here add that knowledge.
+which volumes are caches because of their mount paths (`caches`). The functions here take these caches into account.
 """
 
 from collections.abc import Iterable

@@ -1,7 +1,9 @@
 """The replicated log: `pysyncobj` with our own journal, transport, snapshots and a corrected core.
 
-Begin with `core`, which has the order of one tick. The manager's process runs the log through `RaftNode` of `node`.
-It imports only `orchestrator.core.consensus` and `swarm`. docs/internals/raft.md describes its guarantees.
+Read `core` first: it lists the steps of one iteration (*tick*) of the Raft loop. The manager's process runs the log through
+`node.RaftNode`.
+
+This package imports only `orchestrator.core.consensus` and `swarm`. docs/internals/raft.md describes its guarantees.
 """
 
 import socket

@@ -63,7 +63,7 @@ async def leave_cluster(addresses: Iterable[str], tls: TlsMaterial, timeout: flo
 
 
 async def ask_supported_feature_level(address: str, tls: TlsMaterial, timeout: float) -> int:
-    """The feature level that the manager at `address` supports. Raises Unavailable."""
+    """The highest feature level that the manager at `address` supports. Raises Unavailable if it does not answer."""
     response = await _call_manager(
         address, tls, lambda stub, left: stub.List(pb.RaftListRequest(), timeout=left), timeout
     )
@@ -93,7 +93,7 @@ async def _call_leader(
 
 @dataclass
 class _LeaderRequest:
-    """A call that only the leader can serve, and what the attempts so far have found out."""
+    """A call that only the leader can serve, with the managers' addresses and the last error, which each attempt updates."""
 
     addresses: list[str]  # of the managers, in the order in which they are asked
     tls: TlsMaterial
@@ -170,7 +170,8 @@ class MembershipService(rpc.RaftMembershipServicer):
         supported, required = max(1, request.feature_level), self._member_node.config.required_level()
         if supported < required:
             raise FailedPrecondition(
-                f"the swarm is at feature level {required}, this manager supports up to {supported}; update it"
+                f"the swarm is at feature level {required}, this manager supports up to {supported}; "
+                "install a newer version of swarmctl on its host"
             )
         member = Member(_authenticated_caller_id(context), request.address, request.log_id)
         self._member_node.try_announced_address(member)

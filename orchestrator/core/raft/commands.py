@@ -70,11 +70,14 @@ class Commands(Handover):
         self.links.post(_wake_tick_thread)  # wake the next tick: the queue may hold more
 
     def _append_or_refuse(self, command: bytes, proposal: Proposal) -> None:
-        """Appends a command to the log, unless this member is not the leader or a full disk prevents the write."""
+        """Appends a command to the log, unless this member is not the leader or a full disk prevents the write.
+
+        If the leader's own disk is full, this may start a handover of the leadership.
+        """
         if self.role is not RaftRole.LEADER:
             leader = self.leader_node
-            where = f"manager {leader.id} is" if leader is not None else "and no leader is known at the moment"
-            proposal.end(NotLeader(f"this manager is not the leader, {where}; nothing was written, repeat it"))
+            where = f"the leader is {leader.id}" if leader is not None else "no leader is known at the moment"
+            proposal.end(NotLeader(f"this manager is not the leader ({where}); nothing was written, try again"))
         elif self.full_disk_reason:
             proposal.end(DiskFull(f"{self.full_disk_reason}; nothing was written"))
         else:
@@ -86,7 +89,10 @@ class Commands(Handover):
                 self._append_proposal(command, proposal)
 
     def _append_proposal(self, command: bytes, proposal: Proposal) -> bool:
-        """Appends the command to the log, where the proposal waits for its commit. False if the caller has given up."""
+        """Appends the command to the log, and records the proposal as waiting for its commit.
+
+        Returns False, and appends nothing, if the proposal's caller has already stopped waiting.
+        """
         if not proposal.mark_appended():
             return False
         proposal.index = self.last_index + 1
@@ -131,7 +137,8 @@ class Commands(Handover):
         if kind == _NO_OP or membership.decode(command) is not None:
             return Committed(index, b"")
         raise InternalError(
-            f"a newer version wrote entry {index} of the Raft log (kind {kind}); start this manager with that version"
+            f"a newer version of swarmctl wrote entry {index} of the Raft log (kind {kind}); "
+            "start this manager with the newer version"
         )
 
     def _apply_command(self, command: bytes, index: int) -> Committed | SwarmError:
@@ -156,7 +163,7 @@ class Commands(Handover):
     # ---- failing proposals
 
     def _expire_proposals(self) -> None:
-        """Fails the proposals that still wait after this member lost the leadership, once their deadline has passed."""
+        """If this member is no longer the leader, fails the appended proposals whose deadline has passed."""
         if self.role is RaftRole.LEADER or not self.waiting_proposals():
             return
         now = self.clock()

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from swarm.basics.errors import InternalError, SwarmError
+from swarm.basics.errors import InternalError
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import StateMachine
@@ -86,8 +86,8 @@ class Compaction(Configurations):
         self._checked = self.clock(), self.journal.bytes_in_memory
         return self.journal.bytes_in_memory - before < growth and self.applied_index() == self.last_index
 
-    def take_snapshot(self, done: Callable[[SwarmError | None], None] | None = None) -> None:
-        """Writes the applied state to a snapshot file in the background, and then drops the entries that the file covers."""
+    def take_snapshot(self) -> None:
+        """Writes the applied state to a snapshot file in the background, and then drops old entries from the log."""
         index, term, configuration, produce = self.capture_applied_state()
         self._snapshot_busy, began = True, self.clock()
 
@@ -104,8 +104,6 @@ class Compaction(Configurations):
                 self._snapshot_not_before = self.clock() + _RETRY
             elif self.snapshot is None or snapshot.index > self.snapshot.index:
                 self._compact_log(snapshot)
-            if done is not None:
-                done(error if isinstance(error, SwarmError) else None)
 
         self._background(write, on_written)
 
@@ -117,7 +115,7 @@ class Compaction(Configurations):
         return index, entry[2], self.history.in_force_at(index), self.machine.capture()
 
     def _compact_log(self, snapshot: SnapshotFile) -> None:
-        """Drops entries that the durable snapshot covers, but keeps some so that slow members need no snapshot."""
+        """Drops the log entries before the snapshot's index, but keeps some so that slow members can catch up from the log."""
         self.snapshot = snapshot
         self.history.compact_up_to(snapshot.index)
         keep_from, kept_bytes = snapshot.index, 0
@@ -141,7 +139,7 @@ class Compaction(Configurations):
     # ---- installing
 
     def snapshot_received(self, node_id: str, offer: pb.RaftSnapshotOffer, name: str) -> None:
-        """Installs a snapshot that the leader has sent completely: first into the state machine, then into the log.
+        """Restores the state machine from a snapshot that has arrived from the leader, and then adjusts the log to it.
 
         Our own entries after the snapshot stay uncommitted, because they may differ from the leader's (defect A).
         """

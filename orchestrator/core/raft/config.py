@@ -1,4 +1,4 @@
-"""The settings of a member of the log.
+"""The settings of a Raft member.
 
 `Timings` holds all timeouts of the protocol in seconds. The defaults were measured for a Python process on a host with
 two busy cores (docs/internals/raft.md). `adaptive_timeouts` multiplies them if the managers are slower than that.
@@ -46,8 +46,8 @@ class Timings:
     def scaled_by(self, factor: float) -> Timings:
         """A copy with all timeouts multiplied by `factor`, except `quiet`.
 
-        Unless the factor is 1, `quiet_periods` becomes 1. Slow managers thus send heartbeats every `quiet` seconds even
-        while nothing is written, and so measure their delays often.
+        An idle leader sends a heartbeat every `quiet * quiet_periods` seconds. Unless the factor is 1, the copy has
+        `quiet_periods=1`, so that slow managers measure their response times more often.
         """
         scaled = {each.name: getattr(self, each.name) * factor for each in fields(self)}
         return replace(Timings(**scaled), quiet=self.quiet, quiet_periods=self.quiet_periods if factor == 1 else 1)
@@ -74,9 +74,9 @@ class CompactionPolicy:
     chosen_keep_entries: Callable[[], int] = lambda: 0
 
     def is_due(self, entries: int, bytes_: int) -> bool:
-        """Whether the log has grown enough for a snapshot.
+        """Whether a snapshot is due, after the log has grown by `entries` entries and `bytes_` bytes since the last one.
 
-        The cost of a snapshot grows with the whole state, so a few large entries alone do not trigger one at once.
+        A snapshot writes the whole state, so a few large entries trigger one only when they reach `catch_up_bytes`.
         """
         return (
             entries >= (self.chosen_entries() or self.entries)

@@ -1,4 +1,4 @@
-"""Adds, promotes and removes Raft members while the log runs. A *configuration* is the complete list of members.
+"""Adds, promotes and removes members of a running Raft cluster. A *configuration* is the complete list of members.
 
 It fixes defect K of docs/internals/raft.md: `pysyncobj` allows two changes of members at once.
 
@@ -32,7 +32,7 @@ type Change = Callable[[pb.RaftConfiguration], pb.RaftConfiguration]
 
 
 class Configurations(Replication):
-    """Changes the members of the running log. Runs on the tick thread."""
+    """Changes the members of a running Raft cluster. Runs on the tick thread."""
 
     links: Links
     _observer: Observer
@@ -48,7 +48,7 @@ class Configurations(Replication):
         raise NotImplementedError
 
     def _append_proposal(self, command: bytes, proposal: Proposal) -> bool:
-        """Appends the command to the log. False if the caller has given up."""
+        """Appends the command to the log, unless the proposal's caller has stopped waiting. Returns whether it did."""
         raise NotImplementedError
 
     # ---- changes
@@ -67,7 +67,9 @@ class Configurations(Replication):
         if self.role is not RaftRole.LEADER:
             raise Unavailable("this manager is not the leader; nothing was changed, try again")
         if not self._is_ready_leader() or self.history.current_index > self.commit_index:
-            raise FailedPrecondition("another change of the managers is under way; try again when it has finished")
+            raise FailedPrecondition(
+                "a manager is still being added or removed, or the leader was only just elected; try again in a moment"
+            )
         changed = change(self.history.current)
         if changed == self.history.current:
             proposal.mark_appended()

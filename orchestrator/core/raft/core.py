@@ -1,15 +1,15 @@
 """One Raft member: our corrected subclass of the library `pysyncobj`, with its state machine and its snapshots.
 
 `Core` is the last of a chain of subclasses, each with one subject and one module: engine, elections, replication,
-configurations, compaction, handover, commands and quiet. This one fixes the defects E, H, I and K of docs/internals/raft.md.
+configurations, compaction, handover, commands and quiet. `Core` fixes the defects E, H, I and K of docs/internals/raft.md.
 
 Everything here runs on one thread, the *tick thread*. A *tick* is one pass of its loop, around the library's `SyncObj._onTick`:
 
 1. Deliver received messages, and decide whether an election may start (elections.py).
-2. Run the library's tick: start an election if allowed, count commits, check the quorum, apply, send heartbeats, take
-   commands.
-3. Send new entries, *then* sync the journal, *then* release acknowledgements and count our own copy. So the followers
-   write at the same time as the leader. Afterwards answer reads and publish who leads.
+2. Run the library's tick: start an election if allowed, advance the commit index, check the quorum, apply committed
+   entries, send heartbeats, and append queued commands.
+3. Send new entries, *then* sync the journal, so that the followers write at the same time as the leader. Only *then* send
+   acknowledgements, and count our own copy of an entry towards its majority. Afterwards answer reads and publish who leads.
 4. Wait for the next event or deadline.
 
 Because of the order in step 3, no acknowledgement leaves before its records are synced to the *journal*, the log on disk.
@@ -68,7 +68,7 @@ def _term_to_adopt(message: pb.RaftMessage) -> int | None:
 
 
 class Core(HeartbeatPauses):
-    """One member of the log, with its state machine and its snapshots. Runs on one thread, in ticks."""
+    """One Raft member, with its state machine and its snapshots. Runs on one thread, in ticks."""
 
     def __init__(
         self,
@@ -188,7 +188,11 @@ class Core(HeartbeatPauses):
             self._observer.disk_sync_ended()
 
     def _send_due_messages(self) -> None:
-        """Does a leader's work at the end of a tick: confirms reads, promotes learners, and sends new entries and commits."""
+        """Does a leader's work at the end of a tick.
+
+        It asks the followers to confirm its leadership for new reads, promotes a learner that has caught up, and sends new
+        entries and the commit index. If the log is idle, it pauses the heartbeats.
+        """
         if self._reads.has_new_reads and self._is_ready_leader():
             self._reads.request_confirmation(self.sequence + 1, self.commit_index)
             self._SyncObj__sendAppendEntries()
@@ -199,7 +203,7 @@ class Core(HeartbeatPauses):
         self._begin_heartbeat_pause()
 
     def _majority_acknowledged_sequence(self) -> int:
-        """The number of the newest message from this leader that a majority has acknowledged in this term."""
+        """The sequence number of the newest message from this leader that a majority has acknowledged in this term."""
         others = sorted((self._acknowledged_sequence(node) for node in self.voter_nodes), reverse=True)
         needed = (len(others) + 1) // 2  # besides this leader
         return others[needed - 1] if needed else self.sequence + 1
@@ -281,7 +285,7 @@ class Core(HeartbeatPauses):
         return True
 
     def send_message(self, node_id: str, message: pb.RaftMessage) -> bool:
-        """Sends a message. It reveals our term, and perhaps our vote, so both are synced to the disk first."""
+        """Sends a message. Our term and vote are synced to the disk first, because the message may reveal them."""
         if self.journal.has_unsynced_term_or_vote:
             self.journal.sync()
         now = self.clock()
@@ -291,7 +295,11 @@ class Core(HeartbeatPauses):
         return self.links.transmit(node_id, message)
 
     def _measure_delays(self, node_id: str, message: pb.RaftMessage) -> None:
-        """Measures how long a member took to respond, from the times in its message, and adopts a leader's delay."""
+        """Uses the timestamps in a received message to measure response times, to which the timeouts adapt.
+
+        For a response, it records the round-trip time. For a request, it saves the timestamp, which our response will echo.
+        A message from the leader also carries the response time that the leader has measured, and this member adopts it.
+        """
         now = self.clock()
         # One response may serve several requests: measure the oldest, but forget it if no response came for a while.
         waits = message.sent - _RESPONSE_WINDOW < self._asked.get(node_id, 0) <= message.sent
@@ -347,7 +355,7 @@ class Core(HeartbeatPauses):
             self._on_leader_connection_lost()
 
     def _resend_in_flight(self, node_id: str) -> None:
-        """Resends the unacknowledged entries to a member, because a broken link may have lost them."""
+        """Makes the next message to a member repeat its unacknowledged entries, because a broken link may have lost them."""
         progress, node = self.progress.get(node_id), self._member_node(node_id)
         if progress is not None and progress.in_flight and node in self.next_index:
             self._resend_lost_batches(node, progress)
@@ -392,8 +400,8 @@ class Core(HeartbeatPauses):
     def single_voter_read_index(self) -> int | None:
         """Returns the applied index if a read needs no confirmation by other members. Any thread may call this.
 
-        A read needs none if this member was the only voter at the end of its last tick, and has applied its whole log. No
-        other member can lead before an entry of this log gives it a vote.
+        It returns None unless this member was the leader and the only voter at the end of its last tick, and has applied its
+        whole log. No other member can become the leader until an entry of this log makes it a voter.
         """
         index = self._applied_alone
         return index if index is not None and index == self.last_index else None

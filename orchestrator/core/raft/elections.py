@@ -15,8 +15,9 @@ recently. So a member that returns from a partition never deposes a healthy lead
   time (see `swarm.rpc.probe`). Its followers then use the longest timeouts. A leader treats its followers in the same way.
 * Some members never become candidates: learners, members that install a snapshot, and members whose disk has no room
   for a vote.
-* A member neither campaigns nor votes unless its own list of members has it, with its log's id. A manager with a new log
-  has forgotten its vote and the entries that it acknowledged. It must not help an outdated candidate.
+* Every newly created log gets a new *log id*. A member campaigns and votes only if the list of members in its log names it
+  with its current log id. A manager with a new log has forgotten its vote and the entries that it acknowledged, so it could
+  otherwise help to elect an outdated candidate.
 
 The *tick thread* runs the Raft protocol, and a *tick* is one pass of its loop.
 """
@@ -72,7 +73,7 @@ class Elections(Engine):
         return self.installing_snapshot_index() is not None
 
     def is_process_alive(self, node: MemberNode) -> bool:
-        """Whether a silent member's process is alive, as far as we know."""
+        """Whether a silent member's kernel still accepts connections for its process. True if that is not known yet."""
         raise NotImplementedError
 
     def can_receive(self) -> bool:
@@ -82,7 +83,7 @@ class Elections(Engine):
     # ---- campaigning
 
     def is_in_own_configuration(self) -> bool:
-        """Whether the newest list of members in this member's log includes itself, with the id of this log."""
+        """Whether the newest list of members in the log names this member with its current log id."""
         return membership.has_member(self.history.current, self.own_id, self.selfNode.log_id)
 
     def is_electable(self) -> bool:
@@ -127,7 +128,7 @@ class Elections(Engine):
                 "no message from leader %s for %.2f s%s",
                 self.leader_node.id,
                 silent,
-                "; asking for votes" if asks else "",
+                "; trying to start an election" if asks else "",
             )
         self._leader_lost = True
         self.leader_node = None
@@ -149,7 +150,10 @@ class Elections(Engine):
             self._postpone_election(now)
 
     def _is_leader_silent_but_alive(self, now: float) -> bool:
-        """Whether a leader that has been silent for some heartbeats is alive, as far as we know."""
+        """Whether the leader has missed a heartbeat, but its process seems to be alive.
+
+        Returns False once the leader has been silent for the longest election timeout.
+        """
         silent = now - self._leader_heard
         return (
             self.leader_node is not None

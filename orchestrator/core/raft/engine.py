@@ -2,7 +2,7 @@
 
 The library provides the tick loop, the roles, the command queue and commit counting. Its state lives in name-mangled
 attributes. This module gives them names (`term`, `role`, `election_deadline`…), so that the classes built on it read
-like the protocol. `check_library_checksums` refuses any other source than the one that our corrections were written for.
+like the protocol. `check_library_checksums` refuses every version of the library except the one that our fixes are for.
 
 The library reads the time from one global function. `use_library_clock` gives each member its own clock, so a simulation
 can run several members in one process.
@@ -111,7 +111,7 @@ def prepare_library() -> None:
 
 
 class Engine(SyncObj):  # type: ignore[misc]
-    """The library's object, with readable names for its state. Everything runs on the tick thread."""
+    """The library's Raft member (`SyncObj`), with readable names for its state. Everything runs on the tick thread."""
 
     journal: Journal
 

@@ -40,4 +40,4 @@ class MessageReassembler:
         try:
             return list(pb.RaftBatch.FromString(data).messages)
         except DecodeError as error:
-            raise InvalidArgument(f"the received bytes are not a valid Raft message: {error}") from error
+            raise InvalidArgument(f"the data from another manager is not a valid Raft message: {error}") from error

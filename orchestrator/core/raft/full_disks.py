@@ -1,9 +1,9 @@
-"""Decides whether the leader hands over or refuses writes if disks are full. Pure: the caller collects facts and acts.
+"""Decides what the leader does when managers' disks are full: transfer the leadership, or refuse writes. It does no I/O.
 
 A write needs room on the disks of a majority of voters. If the leader's own disk is full, it hands leadership to a
 voter that can write, provided that a majority without the old leader has room. Writes wait meanwhile, and their callers
-then ask the new leader. If too many disks are full or members absent for any majority, the leader refuses writes at
-once and names those members. If it appended such a write to its log, the outcome would be unknown.
+then ask the new leader. If full disks and unreachable members leave no majority that can write, the leader refuses writes
+at once and names those members. If it appended such a write to its log, the outcome would be unknown.
 """
 
 from collections.abc import Sequence
@@ -41,11 +41,11 @@ def why_no_majority_can_write(voters: Sequence[Voter]) -> str:
     if not full or sum(voter.can_write for voter in voters) * 2 > len(voters):
         return ""
     away = [voter for voter in voters if not voter.answers]
-    also = f", {_describe_managers(away)} cannot be reached" if away else ""
+    also = f", and {_describe_managers(away)} cannot be reached" if away else ""
     able = sum(voter.can_write for voter in voters)
     return (
         f"there is no room on the disk of {_describe_managers(full)}{also}: of {len(voters)} managers only {able} "
-        f"could store a write and {len(voters) // 2 + 1} are needed; free some space there"
+        f"could store a write and {len(voters) // 2 + 1} are needed; free some space on each full disk"
     )
 
 

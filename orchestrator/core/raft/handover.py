@@ -72,7 +72,10 @@ class Handover(Compaction):
             candidates = [node for node in candidates if node.id == node_id]
         if not candidates:
             done(
-                FailedPrecondition("there is no other manager that could lead now; check them with `swarmctl node ls`")
+                FailedPrecondition(
+                    "the leadership cannot be handed over, because no manager that could take it is connected; "
+                    "check the managers with `swarmctl node ls`"
+                )
             )
             return
         able = {voter.node_id for voter in self._voters_with_disk_state() if voter.can_write}
@@ -113,8 +116,8 @@ class Handover(Compaction):
     def _hand_over_or_refuse_write(self, proposal: Proposal, error: DiskFull) -> None:
         """Handles a write for which this leader's disk has no room.
 
-        If another member could commit it, leadership is handed over, and the caller waits for that. Otherwise the write
-        fails with `error`.
+        If another member could commit the write, a handover starts, and the write gets its answer when the handover ends.
+        Otherwise, or if such a handover has failed recently, the write fails with `error` at once.
         """
         if self._transfer is None and self.clock() >= self._no_hand_over_before:
             target = full_disks.choose_new_leader(self._voters_with_disk_state(), self.own_id)

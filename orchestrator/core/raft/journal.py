@@ -52,7 +52,10 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         sealer: Sealer | None = None,
         spare_bytes: int = 0,
     ) -> None:
-        """Reads the journal, or creates one with `configuration` if there is none. Raises JournalDamaged."""
+        """Reads the journal, or creates one with `configuration` if there is none.
+
+        Raises JournalDamaged if a synced record is missing or unreadable.
+        """
         self._directory = directory
         self._sealer = sealer
         self._spare_bytes = spare_bytes
@@ -111,7 +114,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._queue_record(Kind.TRUNCATE, b"", index, 0)
 
     def deleteEntriesTo(self, entryTo: int) -> None:
-        """Drops the first `entryTo` entries, which a synced snapshot covers, and removes unused segments."""
+        """Drops the first `entryTo` entries, and removes unused segments. A synced snapshot must include their effects."""
         entryTo = min(entryTo, len(self._entries) - 1)
         if entryTo > 0:
             self.bytes_in_memory -= sum(len(entry[0]) for entry in self._entries[:entryTo])
@@ -193,7 +196,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
     def reserve(self, payload_bytes: int, records: int = 1) -> None:
         """Allocates space for `records` records with `payload_bytes` in all, plus a margin for terms and votes.
 
-        Raises DiskFull, and then nothing has changed.
+        Raises DiskFull, without changing anything, if the disk has no room for them.
         """
         self._allocate_ahead(payload_bytes + records * encoded_size(OVERHEAD_BYTES + 8) + MARGIN_BYTES)
 
@@ -206,7 +209,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         return True
 
     def reset(self, index: int, term: int, configuration: pb.RaftConfiguration) -> None:
-        """Drops all entries, so that the log continues after `index`. A synced snapshot must cover the state up to there."""
+        """Drops all entries, so that the log continues after `index`. The snapshot at `index` must already be synced."""
         self._entries = [(NO_OP, index, term)]
         self.bytes_in_memory = 1
         self._commit_index = max(self._commit_index, index)
@@ -219,14 +222,16 @@ class Journal(LibraryJournal):  # type: ignore[misc]
     def align_with_snapshot(self, index: int, term: int, configuration: pb.RaftConfiguration, keep: int) -> None:
         """Makes the log consistent with the newest snapshot, when the member starts.
 
-        Raises JournalDamaged if entries between them are missing. The snapshot may be newer than the log if a crash
-        came between its installation and `reset`. The log may also continue long after the snapshot. But a snapshot
-        without any journal is damage: the term, the vote and acknowledged entries are lost.
+        If the log holds the snapshot's last entry, all but `keep` of the entries before it are dropped. If the log is shorter
+        or has another term there, it is reset: a crash came between the snapshot's installation and `reset`.
+
+        Raises JournalDamaged if entries between the snapshot and the log are missing. It also does if no journal was found,
+        because the term, the vote and acknowledged entries are then lost.
         """
         if self.created:
             raise JournalDamaged(
-                f"this manager has a Raft snapshot of entry {index}, but no journal beside it; if a restore was "
-                "interrupted, repeat it, otherwise remove this manager from the swarm and let it join again"
+                f"this manager has a Raft snapshot of entry {index}, but its Raft log is missing; if restoring a backup "
+                "was interrupted, restore it again; otherwise remove this manager from the swarm and let it join again"
             )
         first, last = self._entries[0][1], self._entries[-1][1]
         if index < first:
@@ -277,7 +282,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._offset += len(data)
 
     def _allocate_ahead(self, more: int) -> None:
-        """Allocates disk space for the queued records and `more` bytes. Raises DiskFull."""
+        """Allocates disk space for the queued records and `more` bytes. Raises DiskFull if the disk has no room."""
         needed = self._offset + self._pending_bytes + more
         if needed > self._allocated:
             assert self._file is not None
@@ -303,7 +308,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         )
 
     def _create_segment(self, checkpoint: pb.RaftJournalCheckpoint) -> None:
-        """Creates the next segment. Raises DiskFull, and then the current one stays in use."""
+        """Creates the next segment. If the disk has no room, it raises DiskFull and the current segment stays in use."""
         name, sequence = _segment_name(self._next_sequence), self._next_sequence
         data = self._encode_record(
             JournalRecord(Kind.CHECKPOINT, sequence, sequence - 1, 0, checkpoint.term, checkpoint.SerializeToString())
@@ -360,7 +365,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             self._directory.sync()
 
     def _reopen_last_segment(self, scan: SegmentScan) -> None:
-        """Opens the last segment for writing, and cuts off what a crash left half written."""
+        """Opens the last segment for writing, and cuts off any records that a crash left half written."""
         name = self._segments[-1].name
         file = self._directory.open(name)
         size = file.size()

@@ -17,6 +17,8 @@ MAX_KEEPALIVE_SECONDS = 10.0
 
 @dataclass(frozen=True)
 class _PendingSync:
+    """A disk sync that is under way, with the keepalive message to send to `peers` until it ends."""
+
     peers: Sequence[str]
     message: pb.RaftMessage
     since: float

@@ -57,15 +57,18 @@ class Links(Transport):  # type: ignore[misc]
         self.lost: frozenset[str] = frozenset()  # the members that a recovery left behind
 
     def check_caller(self, node_id: str, requested_log_id: str) -> None:
-        """Raises PermissionDenied or FailedPrecondition unless manager `node_id` may call this one.
+        """Raises an error unless manager `node_id` may call this manager.
 
-        The caller need not be a member: our own configuration may be outdated, and only the caller can bring a newer
-        one. Former members do no harm (see `elections`), unless the swarm was recovered without them: their logs have
-        then diverged from ours. `requested_log_id` is the id of the log that the call is for.
+        PermissionDenied means that the swarm was recovered without the caller, whose log has therefore diverged from ours.
+        FailedPrecondition means that `requested_log_id`, the id of the log that the call is for, is not our log's id.
+
+        The caller need not be in our list of members, because that list may be outdated, and only the caller can send us a
+        newer one. Calls from other former members do no harm (see `elections`).
         """
         if node_id in self.lost:
             raise PermissionDenied(
-                f"the swarm was recovered without manager {node_id}, which must leave it and join again"
+                f"the swarm was recovered without manager {node_id}; "
+                "run `swarmctl swarm leave --force` on that host, and let it join again"
             )
         if not membership.is_same_log(requested_log_id, self.log_id):
             raise FailedPrecondition(
@@ -93,7 +96,7 @@ class Links(Transport):  # type: ignore[misc]
         raise NotImplementedError
 
     def transmit(self, node_id: str, message: pb.RaftMessage) -> bool:
-        """Passes a message to the link. False if there is no link."""
+        """Sends a message to the member `node_id`. Returns False if there is no link to that member."""
         raise NotImplementedError
 
     def transmit_snapshot(self, node_id: str, snapshot: SnapshotFile, term: int) -> bool:
@@ -101,9 +104,9 @@ class Links(Transport):  # type: ignore[misc]
         raise NotImplementedError
 
     def is_process_alive(self, node_id: str, timeout: float) -> bool | None:
-        """Whether the process of a silent member is alive, according to its kernel; None if that is not known yet.
+        """Asks the kernel of a silent member's host whether the member's process is alive (see `swarm.rpc.probe`).
 
-        No response within `timeout` seconds means no. See `swarm.rpc.probe`.
+        Returns None while the answer is pending, and False if none has come within `timeout` seconds.
         """
         raise NotImplementedError
 

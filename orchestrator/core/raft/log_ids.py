@@ -1,8 +1,8 @@
 """The random id of a manager's Raft log, in a file beside the journal.
 
-The id shows the other managers whether a manager has lost its log, and with it its vote and the entries that it acknowledged.
-So the id must be lost with the log: a new journal gets a new id, even if the file of an older one is still there. A log of
-an older version has no id yet and gets one at its next start.
+The *journal* is the log on disk. A changed id tells the other managers that this manager has lost its log, including its vote
+and the entries that it acknowledged. So a new journal always gets a new id, even if the file with the old id still exists.
+A log that an older version of swarmctl wrote has no id, and gets one when the manager next starts.
 """
 
 from swarm.basics.ids import IdSource, is_id

@@ -1,6 +1,7 @@
 """The rules for changing the members of the log.
 
-They fix defects of `pysyncobj` that docs/internals/raft.md lists: two changes at once (K), and no learners (N).
+They fix two defects of `pysyncobj` that docs/internals/raft.md lists: it allows two changes at once (K), and it has no
+learners (N).
 
 A configuration is a complete list of members, stored in the log like any entry. It is in force as soon as it is
 appended. If its entry is truncated, the previous one is in force again. Each change must follow these rules:
@@ -11,8 +12,8 @@ appended. If its entry is truncated, the previous one is in force again. Each ch
 * A new member starts as a *learner*, without a vote, and becomes a voter when it has caught up. So a member that never
   starts cannot cost the quorum.
 * A leader never removes itself: it hands leadership over first (`RaftNode.remove_member`).
-* A member is a node *and its log*. A manager that lost its files has also lost its vote and what it acknowledged. If it
-  starts a new log, it is a new member: the old one must be removed first.
+* A member is a node *and its log*. A manager that lost its files has also lost its vote and the entries that it acknowledged.
+  If it starts a new log, it is a new member, which can be added only after the old member is removed.
 
 The functions are pure. `ConfigurationHistory` remembers which entry holds which configuration.
 
@@ -70,7 +71,7 @@ def has_other_address(configuration: pb.RaftConfiguration, one: Member) -> bool:
 
 
 def with_learner(configuration: pb.RaftConfiguration, new: Member) -> pb.RaftConfiguration:
-    """Adds `new` as a learner, or updates the address and the log id of an existing member.
+    """A copy of the configuration with `new` as a learner. If `new` is a member already, only its address and log id change.
 
     Raises FailedPrecondition if the node is a member with another log.
     """
@@ -94,7 +95,7 @@ def _copy_configuration(configuration: pb.RaftConfiguration) -> pb.RaftConfigura
 
 
 def with_learner_promoted(configuration: pb.RaftConfiguration, node_id: str) -> pb.RaftConfiguration:
-    """Promotes a learner to a voter. Raises NotFound."""
+    """A copy of the configuration in which `node_id` is a voter. Raises NotFound if that node is not a member."""
     changed = _copy_configuration(configuration)
     present = member(changed, node_id)
     if present is None:
@@ -106,7 +107,10 @@ def with_learner_promoted(configuration: pb.RaftConfiguration, node_id: str) -> 
 def without_member(
     configuration: pb.RaftConfiguration, node_id: str, reachable: frozenset[str]
 ) -> pb.RaftConfiguration:
-    """Removes a member. Raises NotFound, or FailedPrecondition if the remaining members would have no quorum."""
+    """A copy of the configuration without the member `node_id`. Raises NotFound if that node is not a member.
+
+    Raises FailedPrecondition if the node is a voter, and no majority of the remaining voters is in `reachable`.
+    """
     gone = member(configuration, node_id)
     if gone is None:
         raise NotFound(f"node {node_id} is not one of the swarm's managers")
@@ -116,7 +120,9 @@ def without_member(
         rest = voters(changed)
         alive = len(rest & reachable)
         if not rest:
-            raise FailedPrecondition(f"manager {node_id} is the last one; a swarm cannot be without a manager")
+            raise FailedPrecondition(
+                f"manager {node_id} is the last one and cannot be removed; promote another node first"
+            )
         if alive <= len(rest) // 2:
             raise FailedPrecondition(
                 f"without manager {node_id} there would be {len(rest)} managers, of which {alive} can be reached and "
@@ -155,6 +161,6 @@ class ConfigurationHistory:
             self._known.pop()
 
     def compact_up_to(self, index: int) -> None:
-        """Forgets the configurations up to a snapshot of entry `index`, except the one in force at that entry."""
+        """Forgets the configurations that are older than the one in force at entry `index`, a snapshot's last entry."""
         while len(self._known) > 1 and self._known[1][0] <= index:
             self._known.pop(0)

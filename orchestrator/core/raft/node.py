@@ -101,8 +101,8 @@ class RaftNode(Consensus):
     async def start(self, check: CheckStored | None = None) -> None:
         """Loads the stored state, and starts to take part in the consensus.
 
-        `check` runs before this member takes part, and may raise. At that time the state machine has been restored
-        from the newest snapshot, but no later entry is applied yet."""
+        `check` is first called with the log's commands and members, and may raise to abort the start. At that time the state
+        machine has been restored from the newest snapshot, but no later entry is applied yet."""
         self._mailbox.open()
         sys.setswitchinterval(_SWITCH_INTERVAL)
         core = await asyncio.to_thread(self._load_core)
@@ -228,9 +228,9 @@ class RaftNode(Consensus):
         self._mailbox.post(self._set_leadership, leadership)
 
     def configuration_changed(self, configuration: pb.RaftConfiguration) -> None:
-        """Passes the new list of members to the event loop, and refuses calls from those that a recovery has excluded.
+        """Passes the new list of members to the event loop. Called on the tick thread.
 
-        Called on the tick thread.
+        From now on, the transport refuses calls from the managers that `recovery.force_new_cluster` has dropped.
         """
         self._links.lost = frozenset(configuration.lost)
         self._mailbox.post(self._set_configuration, configuration)
@@ -250,7 +250,10 @@ class RaftNode(Consensus):
         self._set_leadership(self._published)
 
     def _set_leadership(self, leadership: Leadership) -> None:
-        """Stores who leads, and notifies the callbacks of a change. A leader whose log is stalled reports that nobody leads."""
+        """Stores who leads, and calls the `on_leadership` callbacks if that has changed.
+
+        If this member leads but its log is stalled, it reports that nobody leads.
+        """
         self._published = leadership
         if leadership.is_leader and self._is_log_stalled():
             leadership = Leadership(leadership.term, "", False, False)
@@ -275,7 +278,10 @@ class RaftNode(Consensus):
         changed.set()
 
     async def _wait_until(self, condition: Callable[[], bool], timeout: float, otherwise: str) -> None:
-        """Waits until `condition` is true; checks it when leadership or members change. Raises Unavailable."""
+        """Waits until `condition` is true, checking it whenever the leadership or the members change.
+
+        Raises Unavailable with the message `otherwise` after `timeout` seconds.
+        """
         try:
             async with asyncio.timeout(timeout):
                 while not condition():
@@ -322,14 +328,14 @@ class RaftNode(Consensus):
         index = core.single_voter_read_index() or await self._mailbox.wait_for_callback(
             lambda done: self._links.post(core.read, done),
             timeout,
-            "no majority of managers confirmed in time that this one still leads; repeat later",
+            "the swarm's state could not be read, because no majority of the managers answered the leader in time; try again",
         )
         if index is None:
             raise NotLeader("this manager is not the leader; ask another one")
         return int(index)
 
     def _running_core(self) -> Core:
-        """The protocol's object. Raises Unavailable if this member has failed, has not started yet, or is stopping."""
+        """Returns the `Core`. Raises Unavailable if this member has failed, has not started yet, or is stopping."""
         if self.failure is not None:
             raise Unavailable(
                 f"this manager is shutting down after a fatal error ({self.failure}); use another manager"
@@ -381,9 +387,9 @@ class RaftNode(Consensus):
         self._on_members.append(callback)
 
     def change_own_address(self, address: str) -> None:
-        """Changes this member's own address, and reconnects.
+        """Changes this member's own address in memory, and reconnects to the other members.
 
-        The log gets the new address only through `add_member` or `join_cluster`.
+        The list of members in the log keeps the old address until `add_member` or `join_cluster` is called.
         """
         self.member = replace(self.member, address=address)
         self._links.post(self._links.reconnect)
@@ -419,16 +425,20 @@ class RaftNode(Consensus):
             "it becomes a voting manager when it has caught up",
         )
         if not self.is_voter(member.node_id):
-            raise Unavailable("leadership changed while the manager was being added; repeat it")
+            raise Unavailable(
+                f"the leader changed while manager {member.node_id} was being added to the swarm; try again"
+            )
 
     async def remove_member(self, node_id: str, *, timeout: float) -> None:
-        """Removes a member from the log.
+        """Removes a manager from the Raft members.
 
         A leader cannot remove itself, so it makes another manager the leader and asks that one to do it.
         """
         if node_id == self.config.member.node_id and self._leadership.is_leader:
             if len(membership.voters(self._configuration)) == 1:
-                raise FailedPrecondition(f"manager {node_id} is the last one; a swarm cannot be without a manager")
+                raise FailedPrecondition(
+                    f"manager {node_id} is the last one and cannot be removed; promote another node first"
+                )
             await self.transfer_leadership(None, timeout=timeout)
             await leave_cluster([m.address for m in self._other_members()], self.config.tls(), timeout)
             return
@@ -448,7 +458,10 @@ class RaftNode(Consensus):
     # ---- backups
 
     async def save_snapshot(self, path: Path, *, timeout: float) -> SnapshotSummary:
-        """Writes the applied state to a file on this host, without pausing the log. Raises AlreadyExists, DiskFull."""
+        """Writes a snapshot of the state machine to the file `path` on this host, while writes to the log continue.
+
+        Raises AlreadyExists if `path` exists, and DiskFull if its disk has no room.
+        """
         core = self._running_core()
         view = await self._mailbox.wait_for_callback(
             lambda done: self._links.post(lambda: done(core.capture_applied_state())),

@@ -41,7 +41,10 @@ class Proposal:
         self._lock = threading.Lock()
 
     def mark_appended(self) -> bool:
-        """Call this just before appending the command to the log. False if the caller has given up: do not append it then."""
+        """Marks the command as appended. Call this just before appending it to the log.
+
+        Returns False if the proposal is no longer queued, for example after its deadline. Do not append the command then.
+        """
         with self._lock:
             if self.stage is not Stage.QUEUED:
                 return False
@@ -59,7 +62,7 @@ class Proposal:
     def expire(self, full_disk_reason: str = "") -> SwarmError:
         """Ends the proposal at the caller's deadline, and returns the error for the caller.
 
-        `full_disk_reason` says why no majority can store the write now.
+        If full disks keep a majority from storing the write, `full_disk_reason` says so, and is included in the error.
         """
         with self._lock:
             stage, self.stage = self.stage, Stage.ENDED
@@ -72,7 +75,7 @@ class Proposal:
         )
 
     def __call__(self, _result: object, reason: int) -> None:
-        """Fails the proposal. The library calls this if its queue is full."""
+        """Fails the proposal when the library rejects it: with ResourceExhausted for a full queue, otherwise with NotLeader."""
         if reason == FAIL_REASON.QUEUE_FULL:
             self.end(
                 ResourceExhausted("too many writes are waiting on this manager; nothing was written, repeat later")
@@ -87,7 +90,7 @@ def overwritten_error() -> SwarmError:
 
 
 def leadership_lost_error() -> SwarmError:
-    """The error for a proposal whose fate this member can no longer find out."""
+    """The error for a proposal if, after a change of leader, this member cannot find out whether it was committed."""
     return OutcomeUnknown(
         "leadership changed while the write was being replicated; it may or may not have happened. Repeat it with the "
         "same request id"

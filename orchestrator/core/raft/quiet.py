@@ -1,11 +1,12 @@
 """Slows the heartbeats while nothing is written, because they are most of what an idle manager does.
 
-If the log has not grown for `Timings.quiet` seconds and all connected members hold it, each heartbeat announces a *pause*.
-Once they have all responded, the leader sends nothing for `Timings.quiet_periods` times that long.
-On both sides, timeouts start only after the pause.
+If the log has not grown for `Timings.quiet` seconds and all connected members have all its entries, each heartbeat announces
+a *pause*. Once those members have responded, the leader sends nothing for about `Timings.quiet * Timings.quiet_periods`
+seconds. The timeouts of the leader and of the followers start only after the pause.
 
-A pause would delay the election after a cut link. So a follower that waits for the leader calls `check_leader`: all members
-end the pause, and a live leader sends a heartbeat at once. A request for votes and a closed connection end it too.
+A pause would delay the election if the network to the leader fails. So a follower that waits for the leader calls
+`check_leader`: all members end the pause, and a live leader sends a heartbeat at once. A request for votes or a closed
+connection also ends the pause.
 Outside Raft, the managers exchange other heartbeats anyway, and call `check_leader` if one of these is late.
 
 Only timeouts change. Commits and reads still need responses from a majority, so safety does not depend on this module.
@@ -93,7 +94,8 @@ class HeartbeatPauses(Commands):
     def check_leader(self) -> None:
         """Ends a pause of the heartbeats, so that the loss of the leader is noticed soon. See `Consensus.check_leader`.
 
-        The other followers are asked to check too, or they would refuse their pre-votes.
+        The other voters are told to end their pauses too. Otherwise they would assume that the leader is alive, and refuse
+        this member's request for a pre-vote.
         """
         if self.paused_until:
             for node in self.voter_nodes - {self.leader_node}:

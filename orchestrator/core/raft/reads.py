@@ -2,8 +2,8 @@
 
 This fixes defect L of docs/internals/raft.md: `pysyncobj` lets a partitioned leader answer.
 
-A read notes the commit index. Then the leader must prove that it still leads: a majority must answer a message that was
-sent after the read arrived. Once the noted index is applied too, the local state may be read. A new leader must first
+The leader notes its commit index for each read. Then it must prove that it still leads: a majority must answer a message
+that was sent after the read arrived. Once the noted index is applied too, the local state may be read. A new leader must first
 commit an entry of its own term, because until then it cannot know what was committed.
 """
 

@@ -1,9 +1,9 @@
 """The binary format of the journal (the Raft log on disk), and how a *segment*, one of its files, is read after a crash.
 
-Each record has a checksum, a sequence number without gaps, and the highest sequence number that was synced when it was
-written. The last one separates two cases. A *torn tail* was never synced, so nothing in it was acknowledged, and it is
-cut off. *Damage* is an unreadable record that was synced once. It is an error, because cutting it off would lose
-acknowledged writes and votes.
+Each record has a checksum, a consecutive sequence number, and the field `synced`: the highest sequence number that was synced
+when the record was written. That field tells two kinds of unreadable data apart. A *torn tail* was never synced, so nothing in
+it was acknowledged, and it is cut off. *Damage* is an unreadable record that had been synced. It is an error, because cutting
+it off would lose acknowledged writes and votes.
 """
 
 import enum
@@ -76,7 +76,10 @@ def encode(record: JournalRecord) -> bytes:
 
 
 def _decode(data: bytes | memoryview, offset: int) -> JournalRecord | None:
-    """The record at `offset`, or None if there is no complete one."""
+    """The record at `offset`, or None if it is missing, incomplete or fails its checksum.
+
+    Raises UnknownSchema if a newer version wrote it.
+    """
     if offset + HEADER_BYTES > len(data):
         return None
     magic, length, crc, kind, schema, sealed, sequence, synced, index, term = _HEADER.unpack_from(data, offset)

@@ -1,8 +1,7 @@
 """Recovers a stopped manager's log, and saves and restores snapshots as files.
 
 * `force_new_cluster` makes one member the only manager, after the others are permanently lost. All entries in its log
-  are then committed. These include everything that it acknowledged, and perhaps writes that were never
-  acknowledged.
+  are then committed, even writes that had not reached a majority of the managers.
 * `export`, `inspect` and `restore` handle snapshot files: for backups, and to create a new cluster of one manager.
 
 A saved snapshot is not encrypted, since other hosts must be able to read it: keep it safe. After a recovery or a
@@ -91,7 +90,10 @@ def force_new_cluster(
 
 
 def replay(state_directory: Path, machine: StateMachine, *, data_key: Path | bytes | None) -> None:
-    """Applies the whole log of a stopped manager, also the entries that may not be committed. Raises InternalError."""
+    """Loads a stopped manager's newest snapshot into `machine`, and applies all later entries, even uncommitted ones.
+
+    Raises InternalError if the files are damaged.
+    """
     directory, sealer = LocalDirectory(state_directory), sealer_from(data_key)
     snapshots, journal = SnapshotStore(directory, sealer), Journal(directory, pb.RaftConfiguration(), sealer=sealer)
     try:
@@ -115,7 +117,10 @@ def _newest_configuration(journal: Journal, snapshot: SnapshotFile | None) -> pb
 def export(
     path: Path, index: int, term: int, configuration: pb.RaftConfiguration, produce: Callable[[], Iterable[bytes]]
 ) -> SnapshotSummary:
-    """Writes a snapshot to `path` and syncs it. Raises AlreadyExists, DiskFull."""
+    """Writes the state that `produce` yields to the unencrypted snapshot file `path`, and syncs the file.
+
+    Raises AlreadyExists if `path` exists, and DiskFull if its disk has no room.
+    """
     if exists(path):
         raise AlreadyExists(f"{path} exists; choose another name")
     store, written = SnapshotStore(LocalDirectory(path.parent)), 0
@@ -159,7 +164,9 @@ def restore(
     summary = inspect(path)
     directory = LocalDirectory(state_directory)
     if directory.names():
-        raise FailedPrecondition(f"{state_directory} is not empty; a snapshot is restored into a new manager only")
+        raise FailedPrecondition(
+            f"{state_directory} is not empty; a snapshot can only be restored into an empty directory"
+        )
     source = SnapshotStore(LocalDirectory(path.parent))
     alone = membership.initial_configuration([member])
     sealer = sealer_from(data_key)

@@ -1,4 +1,4 @@
-"""Rebuilds the log, the term and the vote from the *journal*, their records on disk. Its files are *segments*."""
+"""Rebuilds the Raft log, the term and the vote from the *journal*, which stores them on disk in files called *segments*."""
 
 from collections import deque
 from dataclasses import dataclass, field, replace
@@ -31,7 +31,7 @@ class Segment:
 
 @dataclass
 class Replay:
-    """The log, the term and the vote that a journal's records add up to. `read` fills them in, or raises JournalDamaged."""
+    """The log, the term and the vote, rebuilt from a journal's records. Call `read` to fill them in."""
 
     directory: RaftDirectory
     sealer: Sealer | None
@@ -43,7 +43,11 @@ class Replay:
     base_configuration: pb.RaftConfiguration = field(default_factory=pb.RaftConfiguration)
 
     def read(self) -> SegmentScan | None:
-        """Applies the records of all segments. Returns the scan of the last one, which says where it ends, or None."""
+        """Applies the records of all segments, and deletes the last segment if a crash left it without a readable record.
+
+        Returns the scan of the last remaining segment, whose `end` is the offset for the next record, or None if there are no
+        segments. Raises JournalDamaged if records are damaged, missing or in a newer format.
+        """
         names = [name for name in self.directory.names() if name.endswith(SUFFIX)]
         data = b""
         scan: SegmentScan | None = None
@@ -62,7 +66,9 @@ class Replay:
             except SegmentDamaged as error:
                 raise self._damage_error(name, str(error)) from error
             except UnknownSchema as error:
-                raise JournalDamaged(f"journal {name}: {error}; start this manager with the newer version") from error
+                raise JournalDamaged(
+                    f"the Raft log {name} cannot be read: {error}; start this manager with the newer version"
+                ) from error
             if found.end == 0:
                 # Older segments are removed only after a newer one is safe. So if none is left, this one was safe once.
                 if not last or (scan is None and first_sequence > 1):
@@ -113,5 +119,5 @@ class Replay:
     @staticmethod
     def _damage_error(name: str, what: str) -> JournalDamaged:
         return JournalDamaged(
-            f"journal {name}: {what}; this manager's state is damaged: remove it from the swarm and let it join again"
+            f"this manager's state is damaged (Raft log {name}: {what}); remove it from the swarm and let it join again"
         )

@@ -4,12 +4,14 @@ It fixes defects of `pysyncobj` that docs/internals/raft.md lists: commits of un
 entries (B), acknowledgements without a term (C), and batches that reset one another (O).
 
 The leader keeps a `PeerProgress` for each peer. Every message carries a sequence number, and its response repeats this number
-and the term. So the leader can ignore late responses to earlier terms or attempts. While it does not know where the logs
-differ, it sends one batch at a time; afterwards a few. If there is no batch to send, it sends heartbeats. They carry
-the last index that is known to match, and their responses confirm for reads that this member is still the leader.
+and the term. So the leader can ignore late responses to earlier terms or attempts. Until it knows where a peer's log
+differs from its own, it sends one batch of entries at a time; afterwards several may be in flight. If there is no batch to
+send, it sends heartbeats, which carry the last index that is known to match. Their responses prove that this member is still
+the leader, which linearizable reads require.
 
-A follower changes its log only from the first entry that differs from the leader's. It acknowledges only what it has
-compared *and* synced, so responses wait for the end of the tick. It commits no further than what this message verified.
+A follower changes its log only from the first entry that differs from the leader's. It acknowledges only entries that it has
+compared with the leader's *and* synced to disk, so responses wait for the end of the tick. It commits only up to the last
+entry that the leader's current message has shown to match.
 
 The *tick thread* runs the Raft protocol, and a *tick* is one pass of its loop.
 """
@@ -54,7 +56,7 @@ class _Batch:
 
 @dataclass
 class PeerProgress:
-    """How far the leader has replicated its log to one peer, and what is on its way there."""
+    """How far the leader has replicated its log to one peer, and which batches or snapshot are in flight to that peer."""
 
     in_flight: deque[_Batch] = field(default_factory=deque)
     progressed: float = 0.0  # when its log last grew, or batches were last sent again
@@ -70,7 +72,7 @@ class PeerProgress:
 
 
 class CommittedEntryConflict(InternalError):
-    """A leader contradicts a committed entry. The protocol has failed, so this member stops instead of hiding it."""
+    """Raft's safety is violated: a leader contradicts a committed entry, or two members lead one term. This member stops."""
 
 
 class Replication(Elections):
@@ -112,7 +114,10 @@ class Replication(Elections):
                 self._send_entries_or_heartbeat(node, now)
 
     def _send_entries_or_heartbeat(self, node: MemberNode, now: float) -> None:
-        """Sends a peer its next batch of entries or a heartbeat, and starts a snapshot if the log lacks what the peer needs."""
+        """Sends a peer its next batch of entries or a heartbeat.
+
+        Also starts to send a snapshot if the peer needs entries that the log has dropped.
+        """
         progress = self.progress.setdefault(node.id, PeerProgress())
         timeout = self.timings.election_max * _RESEND_ELECTIONS * 2 ** min(progress.resends, _MAX_DOUBLINGS)
         if progress.in_flight and now - max(progress.in_flight[0].sent, progress.progressed) > timeout:
@@ -150,8 +155,9 @@ class Replication(Elections):
     def _resend_lost_batches(self, node: MemberNode, progress: PeerProgress) -> None:
         """Makes the next message repeat the batches that were lost on their way.
 
-        A peer that has not responded in this term yet is asked at the same entry again. It usually holds most of the log,
-        and starting at the first entry would cost it a snapshot.
+        Sending restarts after the last entry that the peer has acknowledged. If it has acknowledged none in this term, sending
+        restarts at its unchanged next index: the peer usually has most of the log, and a restart at the first entry would force
+        a snapshot transfer.
         """
         match = self.match_index.get(node, 0)
         self._restart_sending_at(node, progress, match + 1 if match else self.next_index[node])
@@ -175,7 +181,7 @@ class Replication(Elections):
             message.previous_index, message.previous_term = known[1], known[2]
 
     def _send_snapshot_if_due(self, node: MemberNode, progress: PeerProgress, now: float) -> None:
-        """Sends a snapshot, because the peer needs entries that the log has dropped."""
+        """Starts to send the peer a snapshot, unless there is none, a transfer is running, or it is too early to retry."""
         if progress.transferring or now < progress.snapshot_not_before or self.snapshot is None:
             return
         progress.snapshot_not_before = now + _SNAPSHOT_RETRY
@@ -314,9 +320,9 @@ class Replication(Elections):
         self._responses.append((node.id, response))
 
     def _accept_entries(self, message: pb.AppendEntries, response: pb.AppendResponse) -> int:
-        """Compares the entries with our log, appends the missing ones and fills in the response.
+        """Compares the message's entries with our log, appends the missing ones if the disk has room, and fills in `response`.
 
-        Returns the last index up to which our log is known to equal the leader's.
+        Returns the last index up to which our log is known to equal the leader's, or 0 if the entry before them does not match.
         """
         previous = message.previous_index
         if previous >= self.base_index and not self._check_previous_entry(previous, message.previous_term, response):

@@ -1,4 +1,4 @@
-"""Queues the Raft responses to one member, for the gRPC stream that it opened.
+"""Queues the Raft responses to another member. They are sent on the gRPC stream that this other member opened.
 
 The *tick thread*, which runs the Raft protocol, adds them, and the event loop sends them.
 """

@@ -1,9 +1,9 @@
-"""Encrypts what a member stores, with its own key (AES-256-GCM). The key is kept beside the node's private key.
+"""Encrypts a member's Raft log and snapshots with its own key (AES-256-GCM). The key is kept beside the node's private key.
 
 So a copied state directory reveals nothing without the key, and any change to it is detected. To *seal* data is to encrypt
 and authenticate it. Each record and each block of a snapshot is sealed separately, and its `context` (GCM's associated data)
-binds it to its place. Members have different keys, so data is decrypted before it is sent and encrypted again on arrival; TLS
-protects it on the way. Files from before a key existed stay readable.
+names its position, so it cannot be decrypted at another position. Members have different keys, so data is decrypted before it
+is sent and encrypted again on arrival; TLS protects it on the way. Files that were written without a key stay readable.
 """
 
 import contextlib
@@ -55,7 +55,10 @@ def open_sealed(sealer: Sealer | None, data: bytes, context: bytes) -> bytes:
 
 
 def sealer_from(path: Path | bytes | None) -> Sealer | None:
-    """The sealer for a key, or for the key file `path`, which is created if it is missing. None without a path."""
+    """Returns a `Sealer` for `path`, which is either a key file or the key's bytes. Returns None if `path` is None.
+
+    A missing key file is created with a random key. Raises FailedPrecondition if the file has the wrong size.
+    """
     if path is None:
         return None
     if isinstance(path, bytes):
@@ -65,5 +68,7 @@ def sealer_from(path: Path | bytes | None) -> Sealer | None:
         write_atomically(path, os.urandom(KEY_BYTES))
     key = path.read_bytes()
     if len(key) != KEY_BYTES:
-        raise FailedPrecondition(f"{path} is not a data key of {KEY_BYTES} bytes; put the right file back")
+        raise FailedPrecondition(
+            f"{path} is not a data key of {KEY_BYTES} bytes, so the Raft log cannot be decrypted; put the original file back"
+        )
     return Sealer(key)

@@ -34,11 +34,17 @@ _TEMPORARY = ".part"
 
 
 class SnapshotDamaged(InternalError):
-    """A snapshot file of this manager cannot be trusted. `what` describes the damage without blaming this manager."""
+    """A snapshot is damaged. `what` describes only the damage, without the file's name or the message's advice.
 
-    def __init__(self, name: str, what: str) -> None:
+    `in_transfer` means that the snapshot was still arriving from the leader, so this manager's own files are not affected.
+    """
+
+    def __init__(self, name: str, what: str, *, in_transfer: bool = False) -> None:
         super().__init__(
-            f"snapshot {name}: {what}; this manager's state is damaged: remove it from the swarm and let it join again"
+            f"the Raft snapshot {name} from the leader was discarded ({what}); the leader will send it again"
+            if in_transfer
+            else f"this manager's state is damaged (Raft snapshot {name}: {what}); "
+            "remove it from the swarm and let it join again"
         )
         self.what = what
 
@@ -78,7 +84,10 @@ class SnapshotStore:
         self._attempts = itertools.count()
 
     def newest(self) -> SnapshotFile | None:
-        """The newest snapshot, or None. Removes unfinished files that a crash left behind. Raises SnapshotDamaged."""
+        """Removes the unfinished files that a crash left behind, and returns the newest snapshot, or None.
+
+        Raises SnapshotDamaged if that snapshot's header is unreadable.
+        """
         found = None
         for name in self._directory.names():
             if name.endswith(_TEMPORARY):
@@ -108,7 +117,7 @@ class SnapshotStore:
         return SnapshotFile(name, index, term, configuration)
 
     def begin_file(self, name: str) -> SnapshotFileWriter:
-        """Starts a snapshot file under a temporary name. The file gets the name `name` only in `finish`."""
+        """Returns a writer for a new snapshot file, which has a temporary name until the writer's `finish` is called."""
         return SnapshotFileWriter(self._directory, name, next(self._attempts), self._sealer)
 
     def verify_received(self, name: str) -> SnapshotFile:
@@ -184,7 +193,10 @@ class SnapshotStore:
         self._directory.sync()
 
     def read_header(self, name: str) -> SnapshotFile:
-        """Reads the file's header. Raises SnapshotDamaged."""
+        """Reads the header of the snapshot file `name`.
+
+        Raises SnapshotDamaged if the header is unreadable, and InternalError if a newer version wrote it.
+        """
         file = self._directory.open(name)
         try:
             kind, data, _ = self._read_block(file, name, 0)
@@ -234,13 +246,13 @@ class SnapshotFileWriter:
         while len(self._partial) >= _BLOCK.size:
             magic, kind, length, checksum = _BLOCK.unpack_from(self._partial)
             if magic != _MAGIC or length > _MAX_BLOCK:
-                raise SnapshotDamaged(self._name, "the received bytes are not a snapshot")
+                raise SnapshotDamaged(self._name, "the received bytes are not a snapshot", in_transfer=True)
             end = _BLOCK.size + length
             if len(self._partial) < end:
                 return
             block = bytes(self._partial[_BLOCK.size : end])
             if zlib.crc32(block, kind) != checksum:
-                raise SnapshotDamaged(self._name, "a block arrived damaged")
+                raise SnapshotDamaged(self._name, "a block arrived damaged", in_transfer=True)
             del self._partial[:end]
             self.add_block(kind, block)
 
@@ -260,7 +272,7 @@ class SnapshotFileWriter:
         """Syncs the file and gives it its final name."""
         assert self._file is not None
         if self._partial:
-            raise SnapshotDamaged(self._name, "it arrived incomplete")
+            raise SnapshotDamaged(self._name, "it arrived incomplete", in_transfer=True)
         self._file.sync()
         self._file.close()
         self._file = None

@@ -1,7 +1,7 @@
 """Notices that this member's log has stopped advancing, because its disk hangs or is full.
 
-The *tick thread*, which runs the protocol, then cannot learn that it is behind, or that another member leads. So the event
-loop watches it. The tick thread in turn learns from these checks whether the event loop hangs.
+The *tick thread*, which runs the protocol, then cannot learn that the log is behind, or that another member leads. So the
+event loop checks the tick thread's progress periodically. If that check is late, the tick thread knows that the loop hangs.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ class StallWatch:
         self.is_stalled = False
 
     def record_progress(self) -> None:
-        """Records that the log has advanced. Called by the tick thread."""
+        """Records that the tick thread has completed a tick and is not held up by a full disk. Called by that thread."""
         self._missed = 0
 
     def is_loop_hung(self) -> bool:

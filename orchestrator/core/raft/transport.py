@@ -5,7 +5,7 @@
 Each member opens one stream to every other member for its requests, and the responses come back on it. This module has
 the client side, which runs on its own threads. So a leader's heartbeats go out even if its event loop is busy. The
 server side (`service`) runs on the manager's event loop. While that loop is blocked, `can_receive` is False, because
-silence then proves nothing. Snapshots use separate channels.
+requests then wait unread, and a live member would seem to be down. Snapshots use separate channels.
 
 A *link* is our stream to one member. The *tick thread* is the thread that runs the Raft protocol.
 A *log id* is the random id of a member's log, which changes if the member loses its log and starts a new one.
@@ -145,7 +145,7 @@ class _Link:
     def _open_call(self, channel: grpc.Channel, outgoing: queue.SimpleQueue[pb.RaftMessage | None]) -> Any:
         """Opens the stream.
 
-        If gRPC finds no thread for a channel, the channel hangs forever, even in `close` and in its finalizer. So we
+        If gRPC cannot start a channel's thread, the channel hangs forever, even in `close` and in its finalizer. So we
         first check that a thread can be started. If gRPC still fails, we keep the channel forever and never close it.
         """
         threading.Thread(target=_do_nothing, daemon=True).start()
@@ -256,7 +256,7 @@ class GrpcLinks(Links):
             link.stop()
 
     def reconnect(self) -> None:
-        """Reopens all connections after this host's address has changed, because they still use the old one."""
+        """Reopens all connections. Call this when this host's address has changed, because they still use the old address."""
         for link in self._links.values():
             link.redial(link.address)
 
@@ -338,14 +338,14 @@ class GrpcLinks(Links):
             self.post(_raise_refusal, refusal)
 
     def _deliver_if_current_link(self, event: str, link: _Link, *arguments: Any) -> None:
-        """Passes on an event, unless a newer link to the same member has replaced this one."""
+        """Calls the receiver's method named `event`, unless `link` was disconnected or a newer link has replaced it."""
         if self.receiver is not None and self._links.get(link.node.id) is link:
             getattr(self.receiver, event)(link.node.id, *arguments)
 
     def post_response(self, link: _Link, message: pb.RaftMessage) -> None:
         """Passes a response to the tick thread, unless a newer link to the member has replaced this one.
 
-        The member may have started a new log since then.
+        A response from a replaced link may describe a log that the member has since lost.
         """
         self.post(self._deliver_if_current_link, "message_received", link, message)
 
@@ -374,7 +374,7 @@ class GrpcLinks(Links):
             self.receiver.snapshot_received(node_id, offer, name)
 
     def open_session(self, node_id: str, session: ResponseQueue) -> None:
-        """Sends future responses to this member through `session`, and closes the stream that the member opened before."""
+        """Sends future responses for the member `node_id` through `session`, and closes that member's previous stream."""
         before = self._sessions.get(node_id)
         self._sessions[node_id] = session
         if before is not None:
@@ -413,7 +413,7 @@ def _do_nothing() -> None:
 
 
 def _raise_refusal(refusal: HistoryCut) -> None:
-    """Stops this member: on the tick thread, every exception is final."""
+    """Raises `refusal`. Run on the tick thread, this stops the member, because any exception ends that thread."""
     raise refusal
 
 

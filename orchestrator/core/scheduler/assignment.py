@@ -1,9 +1,10 @@
 """Assigns a task to the node that was chosen for it, if it fits there.
 
-If the node has no room, the task may still get the place of its predecessor in the slot. Then it starts after its predecessor
-has stopped (desired state READY), even if the service's tasks should start first. Only in that place may it use the memory
-that the host reserves (`reserve`). A node's *tally* counts its tasks and free resources. *Generic resources* are Docker's
-name for devices such as GPUs.
+If the node has no room, the task may still take over the resources of its *predecessor*, the task that it replaces in its
+slot. It then waits with the desired state READY until the predecessor has stopped, even if the update order is `start-first`.
+Only on its predecessor's node may a task use the memory that the host reserves for itself (`reserve`).
+
+A node's *tally* counts its tasks and free resources. *Generic resources* are Docker's name for devices such as GPUs.
 """
 
 from collections.abc import Callable, Iterable
@@ -42,7 +43,7 @@ from orchestrator.core.volumes import anonymous
 
 @dataclass
 class Assigner:
-    """Assigns the tasks of one revision to nodes, and adds what they use to the scheduler's count for each node."""
+    """Assigns the tasks of one revision to nodes, and subtracts their reservations from the nodes' free resources."""
 
     snapshot: Snapshot
     revision: ServiceRevision
@@ -66,7 +67,9 @@ class Assigner:
     def try_assign_to_node(
         self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False
     ) -> Change | None:
-        """Assigns a task to a given node. If the node cannot run it, adds the reason to `refusals` and returns None."""
+        """Assigns a task to a given node. If the node cannot run it, adds the reason to `refusals` and returns None.
+
+        In that case it also adds to `displaced` the tasks with low priority that must stop to make room."""
         if self._was_planned_with_main_task(task, found):
             return self.assign(task, found)
         static = self.demand.why_node_is_unsuitable(found.node, refusals, has_data=has_data)
@@ -149,7 +152,9 @@ class Assigner:
         return [resource for each in (task, *sidecars) if each is not None for resource in each.resources]
 
     def _assign_in_place_of_predecessor(self, task: Task, found: NodeTally, leaving: Task) -> Change:
-        """Assigns a task to the node of its predecessor `leaving`, to start after the predecessor has stopped."""
+        """Assigns a task to the node of its predecessor `leaving`, to start after the predecessor has stopped.
+
+        If the task is already stored with the desired state RUNNING, it is shut down instead, and is replaced later."""
         if task.desired_state == TASK_STATE_READY:
             return self.assign(task, found, leaving)
         if task.meta.created_index:

@@ -2,7 +2,7 @@
 
 `--avoid` keeps a service's tasks off the nodes that run another service. An old task keeps running until its successor has
 a node. So if two services that avoid each other swap their nodes, or both get the rule while they share all nodes, neither
-successor is ever placed. One service then leaves one node first. The rule itself is never broken.
+successor is ever placed. The scheduler then stops one service's old tasks on one node early, so the rule is never broken.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -47,9 +47,9 @@ def break_update_deadlock(
 
 
 def _endangers_quorum(snapshot: Snapshot, tasks: Sequence[Task]) -> bool:
-    """Whether stopping these tasks could cost their quorum, such as an etcd cluster, its majority.
+    """Whether stopping these tasks could leave their cluster, such as etcd, without a majority.
 
-    A member may leave its node only alone, and while all others are healthy."""
+    If any of them is serving, stopping is safe only for a single task, and only while all members are healthy."""
     service = snapshot.services.get(tasks[0].service_id)
     if service is None or (quorum := quorum_of(service.spec)) is None or not any(map(is_serving, tasks)):
         return False
@@ -75,7 +75,7 @@ def _blocked_updates(
 
 
 def _blocking_tasks_by_node(snapshot: Snapshot, update: _BlockedUpdate, *, of: _BlockedUpdate) -> Iterator[list[Task]]:
-    """Yields the old tasks of `update` that keep the new task of the other update, `of`, off a node: one list for each node.
+    """Yields, node by node, the old tasks of `update` that block the new task of the update `of` through `--avoid`.
 
     Nodes that this new task could not use for another reason are left out."""
     for old in update.old:

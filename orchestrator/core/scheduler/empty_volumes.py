@@ -1,4 +1,4 @@
-"""Chooses the node where a volume's tasks start with an empty volume, after a user has given up the volume's files."""
+"""Chooses the node where a volume's tasks start with an empty volume, after a user has accepted the loss of its data."""
 
 from collections.abc import Iterator, Sequence
 
@@ -22,10 +22,11 @@ from orchestrator.core.volumes.stranded import SlotDataLocation, slot_locations_
 
 
 def node_for_empty_volume(snapshot: Snapshot, volume: Volume) -> Node | None:
-    """The node on which a volume's tasks should start with an empty volume. None if no node can run them.
+    """The node on which a volume's tasks should start with an empty volume. None if no node qualifies.
 
-    It prefers the node with the other data of these tasks, then one with room. Next it prefers one with few other replicas
-    of these services, and then one that has no volume of this name yet."""
+    The node must be able to run the tasks, and must have no complete copy of the volume. In order, it prefers a node that has
+    the tasks' other volumes or directories, that is not where the slots kept this volume, that has free resources, that
+    runs few other replicas of these services, and that has no volume of this name yet."""
     name, demands = volume.spec.name, requirements_of_services_using(snapshot, volume)
     places = slot_locations_of_volume(snapshot, name)
     left = {each.data.node_id for each in places}

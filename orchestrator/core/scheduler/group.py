@@ -1,8 +1,8 @@
-"""Places the tasks of one revision, and brings each back to the data of its slot.
+"""Places the tasks of one revision, each on the node that has the data of its slot, if the slot has any.
 
-`volumes.locations` says where that data is. If that node cannot run the task, a task that requires the data waits, and any
-other gets another node (`placement`). No constraint changes that. A volume with copies or backups has one *primary* node,
-where all its tasks run. The first task's node becomes the primary.
+`volumes.locations` says where that data is. If that node cannot run the task, a task that requires the data waits, even
+if it is a placement constraint that excludes the node. Any other task gets another node (`placement`). A volume with copies
+or backups has one *primary* node, where all its tasks run. The first task's node becomes the primary.
 
 Whatever chose the node, a task waits until the task that it replaces has stopped writing (`writers`), and until the node has
 the volume's current files (`admission`). Between the restore of a swarm from a backup and `swarm resume`, its new nodes are
@@ -107,10 +107,14 @@ class RevisionPlacer:
         Empty if they need not wait."""
         has_volumes = any(local_volume_names(self.snapshot, self.spec, with_fresh=False))
         awaited = node_yet_to_report_volumes(self.snapshot) if has_volumes else None
-        return "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
+        return (
+            ""
+            if awaited is None
+            else f"waits for node {node_name(awaited)} to report its volumes after the swarm's recovery"
+        )
 
     def _why_task_must_wait(self, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
-        """Why the task may start on no node at all. `volumes` are those that have a primary node, or will get one."""
+        """Why the task may start on no node at all. `volumes` are its volumes that have or will get a primary node."""
         if message := self._why_wait_for_volume_reports or self.writers.why_task_must_wait(task, self.spec):
             return Waiting(message)
         return (
@@ -135,7 +139,7 @@ class RevisionPlacer:
     def _place_near_data_or_anywhere(self, tasks: Sequence[Task], *, may_have_data: bool = True) -> Iterable[Change]:
         """Assigns each task to a node, or lets it wait.
 
-        Slots with data of their own come first, because the slots that share their volumes follow them."""
+        Tasks whose slots have data on a node are placed first, because tasks that share their volumes need the same node."""
         free = []
         for task in sorted(tasks, key=lambda task: not task.node_id):
             location = self._locate_data(task) if may_have_data else None
@@ -168,8 +172,8 @@ class RevisionPlacer:
     def _nodes_sharing_volumes(self, task: Task) -> list[str]:
         """The ids of the best nodes for a task that shares volumes with other services: the nodes where those run.
 
-        Only nodes that meet the revision's constraints are chosen. But replicas that share their files wait for the
-        node that has them, because another node would have different files."""
+        Only nodes that meet the revision's constraints are chosen. If none does, and the service's replicas share a
+        volume, the result is the node with that volume, because the volume would have other contents on any other node."""
         linked, tallies, constraints = self.sharing.linked, self.cache.tallies, self.assigner.demand.constraints
         if (home := self.sharing.node_of_shared_files) and home not in self.snapshot.nodes:
             return [home]

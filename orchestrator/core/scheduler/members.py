@@ -2,8 +2,8 @@
 
 A *quorum* is a group of slots, its *members*, that works only while a majority is healthy, as in etcd.
 
-The scheduler, drains and rebalancing all rank nodes by `QuorumMemberCounts`. It is only a preference, so a member
-that has no node to itself still runs.
+The scheduler, drains and rebalancing all rank nodes by `QuorumMemberCounts`. Separation is only a preference: if there are
+too few nodes, several members run on one.
 """
 
 from collections import Counter

@@ -1,9 +1,9 @@
 """Reserves resources on the target node of a moving volume for the tasks that will follow it (`volumes.room`).
 
-While a volume is still being copied, its tasks keep running on the old node. Until they stop, the reservation holds only
-against new tasks that can wait, because their own old tasks still run. A slot without a running task may take the
-resources, and the move is then cancelled. Once the move has stopped its tasks, the reservation holds against all other
-tasks.
+While a volume is still being copied, its tasks keep running on the old node. During that time, another new task must leave
+the reserved resources free only if it can wait, which it can while the task that it replaces still runs. A slot without a
+running task may take the resources, and the move is then cancelled. Once the move has stopped the volume's tasks, no other
+task may take the resources.
 """
 
 from collections.abc import Iterator, Sequence

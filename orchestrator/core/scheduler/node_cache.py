@@ -2,7 +2,7 @@
 
 It holds each node's *tally*, the count of its tasks and free resources, and the most recently used rankings of nodes
 (`SpreadTree`). If a node or one of its tasks changes, the next step counts this node again. A ranking is updated when it is
-next used. An empty cache decides the same, only more slowly.
+next used. With an empty cache, the scheduler makes the same decisions, only more slowly.
 
 Services with few tasks and the same placement settings share a `SpreadTree`, because only the few nodes that have their
 tasks rank differently.
@@ -58,7 +58,9 @@ class NodeCache:
         self._touched.update(snapshot.tasks.node_ids_with_exited_tasks(service_id))
 
     def touch_uncommitted_changes(self, snapshot: Snapshot, changes: Iterable[Change]) -> None:
-        """Marks nodes to be counted again if these uncommitted changes affect them. `snapshot` does not contain the changes."""
+        """Marks nodes to be counted again if these uncommitted changes affect them. `snapshot` does not contain the changes.
+
+        Changes of type `Create` or `Update` to a task are ignored."""
         for change in changes:
             kind, id_ = key_of_change(change)
             if kind is kinds.SERVICE:
@@ -99,7 +101,7 @@ class NodeCache:
     def recount_on_error(self) -> Iterator[None]:
         """Makes the next step count all nodes again if the block raises an exception.
 
-        The block may have added tasks to the tallies that will now never be assigned."""
+        The tallies may otherwise include tasks whose assignment the exception has discarded."""
         try:
             yield
         except Exception:

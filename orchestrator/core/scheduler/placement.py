@@ -1,8 +1,8 @@
 """Chooses nodes for tasks that are not tied to a node by their data.
 
-They spread over the suitable nodes (`spread`). The *members* of a *quorum*, tasks that need a majority to work as in etcd,
+Tasks spread over the suitable nodes (`spread`). The *members* of a *quorum*, tasks that need a majority to work as in etcd,
 prefer nodes and zones without other members (`members`). A *sidecar* runs beside a task of another service. Usually the two
-are placed together, as a *pod*. Any other sidecar goes to a node that has a task of that service.
+are placed together, as a *pod*. A sidecar that is in no pod goes to a node that already has a task of the other service.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -104,8 +104,7 @@ class Placement:
                 yield from self.assigner.leave_pending(task, Waiting(why_not[key], TASK_CAUSE_NO_SUITABLE_NODE))
 
     def _place_quorum_member(self, task: Task, request: PlacementRequest) -> Change | None:
-        """Assigns a quorum's member to the best of the nodes with the fewest other members. None if no node can run
-        it."""
+        """Assigns a quorum's member to the best of the nodes with the fewest other members. None if it fits nowhere."""
         crowds, unread = QuorumMemberCounts(self.snapshot, self.assigner.places, [member_id(task)]), Refusals()
         tree, last_resort = SpreadTree(request), node_where_slot_keeps_failing(self.snapshot, task)
         suitable = [each for each in self.tallies.values() if not self.demand.why_node_is_unsuitable(each.node, unread)]

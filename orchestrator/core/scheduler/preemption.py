@@ -1,6 +1,6 @@
 """Preempts tasks with low `priority`, such as those of cloned stacks. They must never keep another task off a node. Pure.
 
-The scheduler ignores their reservations of CPUs and memory, because nodes give them only what others leave
+The scheduler ignores their reservations of CPUs and memory, because these tasks get only spare CPU time and memory
 (`agent.runtime.order`). GPUs and other generic resources cannot be divided that way. So tasks with low priority are placed
 last, and are stopped if another task needs their generic resources.
 """

@@ -1,9 +1,9 @@
 """Decides which tasks may use the memory that a host reserves for itself. Pure.
 
-This *reserve* keeps further tasks off a node. But the node's tasks may have been given that memory already, because the
-reserve was set or raised after they started. Their successors must still fit, or a database would never start again after a
-crash. So a task may use the reserve on the node where its slot was last, if it reserves no more memory than its
-predecessor. So may the task of a rollback, because the failed update may have lowered the reservation.
+The scheduler normally gives this memory, the *reserve*, to no task. But a node's tasks may have been given it already, if the
+reserve was set or raised after they started. Their replacements must still fit, or a database would never start again after a
+crash. So a task may use the reserve on the node of the task that it replaces, if it reserves no more memory than that task.
+The task of a rollback may do so even if it reserves more, because the failed update may have lowered the reservation.
 """
 
 from dataclasses import replace

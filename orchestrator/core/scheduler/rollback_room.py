@@ -67,6 +67,6 @@ class RollbackReservations:
         }
 
     def _rollback_scope_of(self, spec: ServiceSpec) -> tuple[str, str]:
-        """Names what a rollback would undo: the service's whole stack during a release, or else the service alone."""
+        """The kind and name of the unit that is rolled back: the service's stack during a release, or else the service."""
         stack = spec.labels.get(STACK_LABEL, "")
         return ("stack", stack) if stack in self._stacks_with_unfinished_release else ("service", spec.name)

@@ -5,15 +5,15 @@ goes to the branch with the fewest tasks of its service. In the leaf, it goes to
 revision, then of its service, then of all services. The revision comes first because a rolling update soon stops the tasks of
 the old revision.
 
-Among the nodes with equally few tasks of the revision, those with free memory come first. So a shortage of memory never puts
-all replicas on one node.
+Among the nodes with equally few tasks of the revision, those that are not short of memory come first. The number of tasks
+matters more than memory, so that a shortage never puts all replicas on one node.
 
 Nodes that run other services with the same volumes come first, because the data is there. Nodes with services that
 should stay apart from this one come last. After that, a task whose volumes have copies prefers the node with its stack's
 other such volumes, so that they fail over together.
 
 If the revision keeps failing on a node, each failure adds one to that node's number of tasks. Otherwise a broken node
-would attract all tasks: they exit there at once, so the node always looks empty. But failures weigh no more than that.
+would attract all tasks: they exit there at once, so the node always looks empty. But such a node is not excluded.
 If a service fails everywhere, for example while its database is down, its tasks must not gather on the node with the
 fewest failures. A slot that keeps failing on one node tries another.
 
@@ -52,7 +52,7 @@ def nodes_with_repeated_failures(snapshot: Snapshot, revision: ServiceRevision, 
 
 
 def node_where_slot_keeps_failing(snapshot: Snapshot, task: Task) -> str:
-    """The node on which the last tasks of the slot have all failed. Empty if there is none."""
+    """The id of the node on which the slot's last AVOIDED_FROM tasks have all failed. Empty if there is none."""
     if task.consecutive_failures < AVOIDED_FROM:
         return ""
     earlier = [each for each in snapshot.tasks.in_slot(task.service_id, slot_key(task)) if each.id != task.id]
@@ -91,7 +91,8 @@ class TaskSpread:
     def task_indexes_in_removal_order(self) -> list[int]:
         """The indexes of the tasks, in the order in which removing them keeps the rest most evenly spread.
 
-        Of equally crowded tasks, the later one comes first. This costs one sort for each level of the tree."""
+        If removing either of two tasks is equally good, the higher index comes first.
+        This costs one sort for each level of the tree."""
         order = list(range(len(self._node_ids)))
         for level in reversed(range(len(self._preferences) + 1)):
             counted: Counter[BranchKey] = Counter()
@@ -104,7 +105,7 @@ class TaskSpread:
 
 
 class PlacementRequest(NamedTuple):
-    """The revision of the tasks to place, and what else affects how nodes rank for them."""
+    """The inputs for ranking nodes: the tasks' revision, the nodes to avoid, the services that share volumes, and the ports."""
 
     revision: ServiceRevision
     avoided: Mapping[str, int]  # see `nodes_with_repeated_failures`

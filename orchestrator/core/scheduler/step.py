@@ -1,7 +1,7 @@
 """Assigns PENDING tasks to nodes.
 
-The scheduler groups tasks by revision, and filters the nodes once for each group. `group` brings each task back to its
-data, `placement` chooses nodes for the others, and `assignment` gives a task its node. If a task's predecessor has
+The scheduler groups tasks by revision, and filters the nodes once for each group. `group` places tasks on the nodes with
+their data, `placement` chooses nodes for the others, and `assignment` records the choice. If a task's predecessor has
 exited, its resources stay reserved for the slot (`successors`). Resources that a rollback would need stay reserved too
 (`rollback_room`).
 
@@ -119,5 +119,5 @@ def _group_sort_key(snapshot: Snapshot, revision: ServiceRevision, task: Task) -
 
 
 def _oldest_first(task: Task) -> tuple[int, str, int, str]:
-    """Sorts the oldest tasks first. Tasks that are not committed yet have no index and come last."""
+    """A sort key that puts the oldest tasks first. Tasks that are not committed yet have no Raft index and come last."""
     return task.meta.created_index or 1 << 63, task.service_id, task.slot, task.id

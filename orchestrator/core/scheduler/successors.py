@@ -29,8 +29,8 @@ class SuccessorReservations:
     def reserve_for_successors(self, groups: Groups, faults: Faults) -> Groups:
         """Reserves the resources of each slot's exited task for its successor, and returns the tasks to place first.
 
-        These are the successors, and also sidecars, because nothing reserves the resources that were planned for a
-        sidecar."""
+        These are the successors, and also sidecars, because the resources that a main task's placement left for its sidecars
+        are not reserved. The result is empty if nothing was reserved."""
         claims: dict[str, SlotResourceClaim] = {}
         for revision, tasks in groups:
             with faults.guard(STEP, kinds.SERVICE, revision.service_id):
@@ -59,7 +59,7 @@ class SuccessorReservations:
     def release_reservations(self, tasks: Iterable[Task]) -> None:
         """Frees the resources that are reserved for these tasks, just before they are placed.
 
-        If the old task had sidecars, the reservation stays until these have stopped too."""
+        A reservation is kept while a sidecar of the exited task still runs."""
         for task in tasks:
             if task.id in self.held and self.held[task.id].claim.is_whole:
                 self.cache.release_reservation(self.held.pop(task.id))

@@ -1,8 +1,8 @@
-"""Reads the alert watch: the period in which Prometheus alerts can fail an update or a canary. Pure.
+"""Manages the *alert watch*: the period in which Prometheus alerts can fail an update or a canary. Pure.
 
-A *release condition* is an alert with `fails_release`. An update or canary is watched if its stack has one. The
-controllers record when all new tasks run. They then wait for the *verdict*, in which `controllers.alert_judging` says
-whether an alert has fired.
+A *release condition* is an alert with `fails_release`. An update or canary is watched if its stack has such an alert. The
+controllers record the time at which all new tasks are running. They then wait for the *verdict*, in which
+`controllers.alert_judging` says whether an alert has fired.
 """
 
 from math import inf
@@ -75,8 +75,8 @@ def alerts_that_can_fail_update(snapshot: Snapshot, service: Service) -> list[Re
 def latest_end_of_alert_watch(service: Service, conditions: list[ReleaseCondition]) -> float:
     """The wall-clock time after which alerts can no longer fail the update. Infinite until all new tasks run.
 
-    The period includes twice the longest alert duration. So an alert that becomes pending at the regular end can still
-    fire."""
+    The period is FIGURES_TIMEOUT plus twice the longest `for` duration of the alerts. So an alert that becomes pending only
+    after one such duration still has time to fire."""
     watch = alert_watch_of(service)
     if not watch.HasField("replaced_at"):
         return inf
@@ -104,7 +104,7 @@ def start_or_time_out_alert_watch(snapshot: Snapshot, service: Service, now: flo
 
 
 def describe_alert_watch(snapshot: Snapshot, service: Service) -> str:
-    """Says for which alerts an update or a canary waits once its new tasks run. Empty if it waits for none."""
+    """The progress message that names the alerts being watched. Empty if there are none, or the watch has not begun."""
     if not alert_watch_of(service).HasField("replaced_at") or not (
         conditions := alerts_that_can_fail_update(snapshot, service)
     ):
@@ -118,4 +118,4 @@ def describe_alert_watch(snapshot: Snapshot, service: Service) -> str:
 def why_alerts_were_not_checked(service: Service) -> str:
     """Says why the alerts could not be evaluated, if the last update or the canary passed without them. Else empty."""
     reason = alert_watch_of(service).unjudged
-    return reason and f"the release conditions could not judge {service.spec.name}: {reason}"
+    return reason and f"the change to {service.spec.name} was not checked against alerts: {reason}"

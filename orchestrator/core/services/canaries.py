@@ -39,7 +39,8 @@ def turn_update_into_canary(
     _check_change_suits_canary(service, updated)
     if any(is_singleton(each.spec) for each in (service, updated)):
         raise FailedPrecondition(
-            f'service "{service.spec.name}" is a singleton, and a canary would run beside it; update it without --canary'
+            f'service "{service.spec.name}" has the label swarm.singleton, so a canary must not run beside its tasks; '
+            "update it without --canary"
         )
     together = deepcopy(updated.spec)
     together.mode.replicated.replicas = most_replicas(together) + request.canary_tasks
@@ -48,7 +49,7 @@ def turn_update_into_canary(
         check_no_second_writer(snapshot, together)
     except FailedPrecondition:
         raise FailedPrecondition(
-            f'service "{service.spec.name}": a canary would be a second writer of a volume that allows a single one; '
+            f'service "{service.spec.name}": a canary would be a second writer of a volume that allows only one writer; '
             "update it without --canary"
         ) from None
     check_canary_volumes(after, updated)
@@ -76,7 +77,9 @@ def turn_update_into_canary(
 def _check_service_allows_canary(service: types.Service, request: UpdateServiceRequest) -> None:
     name = service.spec.name
     if request.canary_tasks > MAX_REPLICAS or request.canary_percent > 100:
-        raise InvalidArgument(f'service "{name}": a canary has at most {MAX_REPLICAS} tasks and 100 % of the requests')
+        raise InvalidArgument(
+            f'service "{name}": --canary must be at most {MAX_REPLICAS}, and --canary-share at most 100 %'
+        )
     if mode_name(service.spec) != "replicated":
         raise InvalidArgument(
             f'service "{name}" is {mode_name(service.spec)}, and only replicated services can have a canary; '

@@ -77,7 +77,9 @@ def update_service(
             f'service "{service.spec.name}" is a one-off job of `service run` and cannot be updated; wait for it, or remove it'
         )
     if spec.name != service.spec.name:
-        raise InvalidArgument(f'name: service "{service.spec.name}" cannot be renamed to "{spec.name}"; create another')
+        raise InvalidArgument(
+            f'name: service "{service.spec.name}" cannot be renamed to "{spec.name}"; create another service'
+        )
     if mode_name(spec) != mode_name(service.spec):
         raise InvalidArgument(
             f'mode: service "{spec.name}" is {mode_name(service.spec)}, and its mode cannot change; create another service'
@@ -127,8 +129,8 @@ def _update_role_recorded_by_upgrade(old: types_pb2.Service, new: types_pb2.Serv
     That record says how the earlier swarmctl treated the service's data, for example as a database's. Changing the label
     `swarm.database` only suspends the record, so that a rollback can restore it. The next update deletes it.
 
-    The upgrade computes a record for each spec whose digest is not in `examined_spec`. Storing the new digest there keeps
-    it from applying the earlier version's rules to a spec that this version wrote."""
+    The upgrade computes a record for each spec whose digest is not in `examined_spec`. So the new spec's digest is stored
+    there, or the upgrade would apply the earlier version's rules to a spec that this version wrote."""
     if new.spec == old.spec or old.created_by_level >= FIRST_LEVEL:
         return
     if not is_rollback and record_in_force(old.earlier_role, old.spec) != old.earlier_role:
@@ -140,15 +142,17 @@ def _update_role_recorded_by_upgrade(old: types_pb2.Service, new: types_pb2.Serv
 def scale_sidecars(
     snapshot: Snapshot, service: types_pb2.Service, spec: types_pb2.ServiceSpec, update: AdmittedChanges
 ) -> AdmittedChanges:
-    """Extends an update, so that the service's sidecars get the same number of replicas. Raises as
-    `check_and_plan_service_change` does."""
+    """Extends an update, so that the service's sidecars get the same number of replicas.
+
+    Adds a warning if the service is itself a sidecar. Raises the errors of `check_and_plan_service_change`."""
     if spec.mode == service.spec.mode:
         return update
     changes, warnings = list(update.changes), list(update.warnings)
     if (main := main_service_of(snapshot, service.id)) is not None:
         name, other = spec.name, main.spec.name
         warnings.append(
-            f"sidecar {name} leaves its pod, because its number of replicas differs from {other}; to scale both, scale {other}"
+            f"sidecar {name} will no longer be placed and updated together with {other}, because their numbers of replicas "
+            f"differ; to scale both, scale {other}"
         )
     for sidecar in sidecars_of(snapshot, service.id):
         scaled = copy_of(sidecar)

@@ -14,8 +14,8 @@ from orchestrator.core.store import Snapshot
 def check_name_free(snapshot: Snapshot, name: str, *, own: Service) -> None:
     """Raises AlreadyExists if another service has the same name. Ignores case, because DNS does.
 
-    Only a new service is checked: `own`, the stored one, is then empty. The store itself accepts names that differ only in
-    case, because older versions allowed them."""
+    `own` is the stored service, or empty for a new one. Only a new service is checked. The store itself accepts names that
+    differ only in case, because older versions allowed them."""
     if own.id:
         return
     for service in snapshot.services.named_in_any_case(name):
@@ -28,9 +28,9 @@ def check_name_free(snapshot: Snapshot, name: str, *, own: Service) -> None:
 
 
 def check_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> None:
-    """Raises NotFound if a dependency does not exist, and InvalidArgument if services would wait for each other.
+    """Raises NotFound if a new dependency does not exist, and InvalidArgument if it would close a dependency cycle.
 
-    A dependency that the stored spec `known` has already need not exist, because it may have been removed since."""
+    `known` is the stored spec. Its dependencies are not checked again, because those services may have been removed since."""
     earlier = {each.service for each in known.depends_on}
     for each in spec.depends_on:
         if (
@@ -56,10 +56,11 @@ def check_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceS
 
 
 def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: str) -> None:
-    """Raises AlreadyExists if another service publishes one of the ports, and FailedPrecondition if WireGuard uses it.
+    """Raises AlreadyExists if another service or the overlay networks use a port that `spec` publishes.
 
-    A port of the routing mesh is used on every node, so no other service can publish it in any mode. Several services can
-    publish the same port in host mode. The scheduler then places their tasks on different nodes."""
+    Raises FailedPrecondition if WireGuard uses the port. A port of the routing mesh is used on every node, so no other
+    service can publish it in any mode. Several services can publish the same port in host mode. The scheduler then places
+    their tasks on different nodes."""
     _check_wireguard_ports_unused(snapshot, spec)
     wanted = ((key, port) for port in spec.ports if port.published_port for key in port_keys([port]))
     for key, port in wanted:
@@ -73,7 +74,7 @@ def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: 
         if holder is not None and holder.id != service_id:
             raise AlreadyExists(
                 f'service "{spec.name}": port {key[1]}/{key[0]} is already published by service "{holder.spec.name}"; '
-                "choose another port or remove that one"
+                "choose another port or remove that service"
             )
 
 
@@ -99,4 +100,4 @@ def unknown_avoided_service_warnings(snapshot: Snapshot, spec: ServiceSpec, *, k
     for each in spec.task.placement.avoid:
         is_of_stack = STACK_LABEL in spec.labels and each.service.startswith(f"{spec.labels[STACK_LABEL]}_")
         if not (is_of_stack or each in known.task.placement.avoid or snapshot.services.by_name(each.service)):
-            yield f'service "{spec.name}" avoids service "{each.service}", which does not exist'
+            yield f'service "{spec.name}" is set to avoid the nodes of service "{each.service}", which does not exist'

@@ -1,8 +1,7 @@
-"""Finds the services of a stack that use another one: they depend on it, or name its address. Pure.
+"""Finds a service's *clients*: the services of its stack that depend on it, or whose settings contain its address. Pure.
 
-A stack's deployment asks this for each of its services, and the snapshot changes between two calls. So the table of
-services has an index of their settings, and a config, which may be large, is searched only once.
-"""
+A deployment looks up the clients of each of its services, and the snapshot changes between two lookups. To keep that fast,
+the table of services indexes the addresses in their settings, and each config, which may be large, is searched only once."""
 
 from collections.abc import Collection, Iterator, Sequence
 from weakref import WeakKeyDictionary
@@ -48,10 +47,10 @@ _IN_CONFIGS: dict[str, tuple[Config, Addresses]] = {}  # by id
 
 
 def clients_using_ports(snapshot: Snapshot, service: Service, ports: Collection[int]) -> Iterator[Service]:
-    """The other services of the stack that depend on this service, or name it as in `web:8000` or `http://web/`.
+    """The other services of the stack that depend on this service, or have its address in their settings or configs.
 
-    `tasks.web:8000` names it too. A client may appear several times. `ports` are those on which the service accepts
-    connections; if there are none, it has no clients."""
+    Examples of addresses are `web:8000`, `tasks.web:8000` and `http://web/`. A client may appear several times. `ports` are
+    the ports on which the service accepts connections; if there are none, it has no clients."""
     spec, stack = service.spec, service.spec.labels.get(STACK_LABEL)
     if not stack or not ports:
         return

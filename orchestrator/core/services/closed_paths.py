@@ -19,9 +19,10 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, m
 def close_protected_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
     """Keeps the paths that a removed service protected from becoming public. Commit the changes with the removal.
 
-    The services that would now get these requests get routes that refuse them. A preview, which is a temporary or cloned
-    stack, adds no such route to a service outside itself. Otherwise the service with the wildcard domain of all previews
-    would collect one closed route for each."""
+    Each service that would now get the requests for such a path gets a closed route for it. Closed routes that are no longer
+    needed are dropped. If the removed service was in a preview (a temporary or cloned stack), only services of that preview
+    get closed routes. Otherwise the service with the wildcard domain of all previews would collect one for each removed
+    preview."""
     others = [each for each in snapshot.services.routed() if each.id != removed.id]
     left = [route for each in others for route in each.spec.routes]
     closed = closing(RouteTable([*left, *removed.spec.routes]), left)
@@ -58,9 +59,9 @@ def drop_closed_routes_replaced_by(snapshot: Snapshot, spec: ServiceSpec) -> lis
 
 
 def drop_orphaned_closed_routes(snapshot: Snapshot, changes: list[Change]) -> list[Change]:
-    """Adds the changes that drop each route that only refuses requests, if no other route would expose its path any more.
+    """Returns `changes`, plus changes that drop each closed route that has no parent any more, or whose path is served again.
 
-    The steps of a deployment must not call this, because that other route may just be moving between services."""
+    The steps of a deployment must not call this, because the parent may just be moving between services."""
     if not changes or not any(is_closed(route) for each in snapshot.services.routed() for route in each.spec.routes):
         return changes
     routed = snapshot.with_changes(changes).services.routed()

@@ -1,8 +1,7 @@
 """Recognizes crash loops from the task history of a service's slots. Pure.
 
-A loop alternates between a running task and none. So the result must not depend on whether a task runs at the moment. A
-loop lasts until a task has run clearly longer than those that crashed. Otherwise the warning in `swarmctl status` would
-come and go.
+A slot in a crash loop has a running task only part of the time. So a running task does not end the loop until it has run
+clearly longer than the tasks that crashed. Otherwise the warning in `swarmctl status` would come and go.
 """
 
 import signal
@@ -37,7 +36,8 @@ type Slot = Sequence[types.Task]  # the oldest first
 
 
 class CrashLoop(NamedTuple):
-    """A crash loop of one slot. `task` is the newest task that failed, if the slot still has it."""
+    """A crash loop of one slot. `task` is the slot's newest failed task, or its current task if the history has no failed
+    one."""
 
     reason: str
     task: types.Task
@@ -88,9 +88,10 @@ def has_task_without_recent_exits(tasks: Sequence[types.Task], now: float) -> bo
 
 
 def crashes_after_long_runs(service: types.Service, tasks: Sequence[types.Task], now: float) -> list[types.Task]:
-    """The tasks that crashed within `RESTART_WINDOW` after they had run for `STABLE_AFTER` seconds, the newest last.
+    """The current revision's tasks that ran for at least `STABLE_AFTER` seconds and then crashed, the newest last.
 
-    Empty if there are fewer than `CRASHES`, or if they are a crash loop or may still become one."""
+    Only crashes of the last `RESTART_WINDOW` seconds are included. Empty if there are fewer than `CRASHES`, or if the crashes
+    are a crash loop or may still become one."""
     crashed = [
         task
         for task in tasks

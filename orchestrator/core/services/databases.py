@@ -1,9 +1,8 @@
 """Says which version of a service last wrote to its data, and whether a rollback to an earlier one is safe. Pure.
 
 A new version of a database may convert its files, and the old version may then fail on them. An *application* is a service
-whose files any of its versions can read. If nothing shows which of the two a service is, it is treated as a database,
-unless its node has seen that it only added files.
-"""
+whose files any of its versions can read. A service that is not known to be an application is treated as a database. A
+rollback is still safe if the nodes report that the new version only added files, and changed none."""
 
 from collections.abc import Sequence
 
@@ -57,11 +56,11 @@ def last_writing_revision(snapshot: Snapshot, service: types.Service) -> types.S
 def _last_writer_in_slot(
     snapshot: Snapshot, service: types.Service, slot: Sequence[types.Task]
 ) -> types.ServiceRevision | None:
-    """The revision that may have written last in this slot, or None.
+    """The revision that may have been the last to write to this slot's data, or None.
 
-    Among revisions with the same image and command, one that became ready is preferred. Two kinds of tasks are skipped:
-    a task that only added files and never became ready, and a task of a revision other than the current one if an older
-    task kept running after it."""
+    Among revisions with the same image and command, one that became ready is preferred. A task is ignored if it only added
+    files and never became ready. A task of a revision other than the current one is also ignored if an older task of the slot
+    outlived it."""
     last = None
     for task in reversed(slot):
         revision = snapshot.revisions.get(task.revision_id)
@@ -79,9 +78,10 @@ def _last_writer_in_slot(
 
 
 def may_have_changed_data(task: types.Task) -> bool:
-    """Whether the task may have changed its data. If its node compared the files before and after it, that result decides.
+    """Whether the task may have changed its data.
 
-    Otherwise any task that may have started may have written, because databases convert files before they listen."""
+    If the node compared the files before and after the task ran, that comparison decides. Otherwise the answer is True for
+    any task that may have started, because a database converts its files before it accepts connections."""
     status = task.status
     if status.data:
         return status.data == types.DATA_OUTCOME_CHANGED
@@ -129,8 +129,8 @@ def has_current_revision_been_ready(snapshot: Snapshot, service: types.Service) 
 def was_ready_and_may_have_written(task: types.Task, spec: types.ServiceSpec) -> bool:
     """Whether the task became ready. False if it is known to have left its data unchanged, or if its writes were undone.
 
-    A task without checks and ports is reported as running at once. Such a task was ready only if it did not exit within
-    the update's monitor period."""
+    A task with no health check, readiness check or port is reported as running at once. Such a task was ready only if it
+    did not exit within the update's monitor period."""
     if task.status.data in (types.DATA_OUTCOME_UNCHANGED, types.DATA_OUTCOME_RESTORED):
         return False  # it left no trace
     container = spec.task.container

@@ -31,8 +31,8 @@ _FLAGS = "--update-order start-first --update-failure-action rollback"
 def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
     """Warns if an update will take the service down for a moment.
 
-    Only a service in a stack or with a domain gets the warning. `snapshot` is from before the update, and `spec` as it
-    will be stored."""
+    Only a service in a stack or with a domain gets the warning. `snapshot` is the state before the update. `spec` is the new
+    spec, in the form in which it will be stored."""
     stored = snapshot.services.by_name(spec.name)
     if stored is None or not _replaces_serving_task(snapshot, stored, spec):
         return []

@@ -5,8 +5,8 @@ service: who changed which settings. Automatic rollbacks leave no edit. A `Track
 release's view of these edits.
 
 The change is *overtaken* if a later edit has changed one of its settings. It is *undone* if an automatic rollback has
-done that. Otherwise it is still in effect, even if other settings have changed. Rollbacks need to know that, and so do
-commands that wait for an update.
+done that. Otherwise it is still in effect, even if other settings have changed. Rollbacks, and commands that wait for an
+update, must tell these three cases apart.
 """
 
 from collections.abc import Iterable, Sequence
@@ -40,7 +40,7 @@ class TrackedChange:
     def describe_overriding_edit(self) -> str:
         """Says who has changed one of this change's settings since. Empty if nobody has.
 
-        A later restart is ignored, because it also does what an earlier restart asked for."""
+        A later forced restart does not override an earlier one, because it restarts the tasks just as well."""
         for edit in self.later:
             if lost := self.settings.intersection(edit.settings) - {RESTART}:
                 return describe_edit(edit, lost, self.service)
@@ -56,10 +56,10 @@ class TrackedChange:
 
 
 def change_of_command(service: Service, version: int, revision_id: str = "") -> TrackedChange:
-    """The change that a command made. `version` and, if known, `revision_id` are those that the command gave the service.
+    """The change that a command made. `version` and `revision_id` are the service's values right after that command.
 
-    If the command changed no setting, this returns the change of the command before it. That change is empty if its
-    revision is not `revision_id`, as after a rollback."""
+    If the command changed no setting, the change of the command before it is returned. If `revision_id` is given and that
+    change led to another revision, as after a rollback, the result has no settings."""
     own = _last_edit_before(service, version)
     if own is None or revision_id not in ("", own.revision_id):
         own = Edit()
@@ -79,16 +79,16 @@ def change_of_release(snapshot: Snapshot, release: Release, service: Service) ->
 
 
 def edits_by_commands_since(service: Service, index: int) -> list[Edit]:
-    """The edits from this Raft log index on that commands made outside a release."""
+    """The service's edits that belong to no release, and were made at or after the Raft log index `index`."""
     return [edit for edit in service.edits if edit.index >= index and not edit.release]
 
 
 def settings_changed_after_first_edit(service: Service, served: ServiceSpec) -> set[str]:
-    """The task settings that the later commands changed, if several commands contributed to one update.
+    """If several commands contributed to one update, the task settings that the commands after the first one changed.
 
-    `served` is the last spec that ran successfully. Only the settings that differ from it are examined, each with the
-    edit that changed it last. The first of these edits began the update, and the result has the settings of the others.
-    If some of these edits are releases, the newest of those is taken as the first."""
+    `served` is the last spec that ran successfully. Each task setting that differs from `served` is attributed to the edit
+    that changed it last. The result has the settings of all these edits except the oldest. If releases made some of these
+    edits, it has only the settings of the edits after the newest such release."""
     differing = changed_in_tasks(served, service.spec)
     later: set[str] = set()
     for edit in reversed(service.edits):
@@ -107,8 +107,8 @@ def settings_changed_by(edits: Iterable[Edit]) -> set[str]:
 def settings_last_changed_by_others(snapshot: Snapshot, service: Service, user: str) -> set[str]:
     """The names of the settings whose last edit was not by `user`. A rollback by `user` keeps them.
 
-    If a command has superseded the last release, the settings of that release are left out. A rollback of that release
-    changes nothing, so this rollback must undo them."""
+    If a command has superseded the last release, the settings that this release changed last are left out. Rolling back a
+    superseded release changes nothing, so the user's rollback of the service must undo those settings."""
     last = snapshot.releases.newest_with_service(service)
     abandoned = last.number if last and last.state == RELEASE_STATE_SUPERSEDED else None
     edits = {name: edit for edit in service.edits for name in edit.settings}

@@ -52,8 +52,9 @@ def undo_only_first_edit(
 ) -> list[Change]:
     """The changes that undo only the first command's edit, if a failed update contained the edits of several commands.
 
-    `back` is the service after a full rollback, which the caller then does not commit. The later edits may have caused the
-    failure, so they start a new update, which can fail in turn. Empty if the caller should commit `back` after all."""
+    `back` is the service after a rollback of all those edits. The caller commits the returned changes instead of `back`, or
+    `back` if the list is empty. The later edits are kept and start a new update. If they caused the failure, that update
+    fails too."""
     if back.update_status.state != types.UPDATE_STATE_ROLLBACK_STARTED:
         return []
     if not (kept := settings_changed_after_first_edit(failed, back.spec)):
@@ -91,8 +92,8 @@ def with_update_paused(snapshot: Snapshot, service: types.Service, reason: str, 
 def rollback_target(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
     """The revision to which a failed update rolls back. Usually that is the previous one.
 
-    A version between the previous and the current one may have converted a database's files. That version is then the
-    target."""
+    If a revision between the previous and the current one wrote to a database last, and may have converted its files, that
+    revision is the target instead."""
     previous = snapshot.revisions.get(service.previous_revision_id)
     opened = last_writing_revision(snapshot, service) if may_convert_data(snapshot, service) else None
     if previous is None or opened is None or opened.id == service.revision_id:
@@ -124,7 +125,7 @@ def _with_rollback_started(
     if rollback_endangers_data(snapshot, service, previous.spec) and not _insists_on_rollback(snapshot, service):
         raise FailedPrecondition("the new version may have converted its data")
     if one_way := snapshot.releases.irreversible_between(previous, snapshot.revisions[service.revision_id]):
-        raise FailedPrecondition(f"release {one_way.number} is one-way")
+        raise FailedPrecondition(f"release {one_way.number} is one-way: earlier versions fail on its data")
     restored, problem = spec_after_rollback(snapshot, service, previous)
     failed = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
     if any(task.status.data == types.DATA_OUTCOME_RESTORED for task in failed):

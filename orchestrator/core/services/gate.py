@@ -94,7 +94,7 @@ _CHECKS: Sequence[Callable[[Snapshot, ProposedServiceChange], None]] = (
 
 
 def check_and_plan_service_change(snapshot: Snapshot, proposal: ProposedServiceChange) -> AdmittedChanges:
-    """Runs all checks on a change of one service, and returns what to store and what to warn of.
+    """Runs all checks on a change of one service, and returns the changes to commit and the warnings for the user.
 
     Raises the error of the first check that refuses the change."""
     old, new = proposal.old, proposal.new
@@ -180,7 +180,7 @@ def _autoscale_warnings(snapshot: Snapshot, old: Service, new: Service) -> Itera
     if 0 < cpus <= spec.autoscale.nano_cpus:
         yield (
             f'service "{spec.name}" never scales up on CPU use, because a task gets at most {cpus / 1e9:g} CPUs; '
-            f"lower the target of {spec.autoscale.nano_cpus / 1e9:g}, which counts CPUs and not percent"
+            f"lower its autoscaling target of {spec.autoscale.nano_cpus / 1e9:g}, which is a number of CPUs, not a percentage"
         )
     if is_autoscaled(old.spec) and is_autoscaled(spec) and old.spec.mode != spec.mode:
         yield (

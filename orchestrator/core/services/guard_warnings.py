@@ -32,8 +32,8 @@ _network = lru_cache(maxsize=8192)(ip_network)  # each subnet of a route is comp
 def route_guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollback: bool = False) -> list[str]:
     """Warns if a change removes a route's guard (`basic-auth`, `allow`, `login`) or lets requests bypass it.
 
-    A rollback gets a warning if it keeps a newer guard. `before` is empty for a new service. `snapshot` is the state
-    before the change."""
+    Also warns of a `login` that cannot work because the console is off, and of a rollback that keeps a guard that the
+    restored revision did not have. `before` is empty for a new service. `snapshot` is the state before the change."""
     old, new = before.spec, after.spec
     if not rollback and (old.routes, old.task.networks) == (new.routes, new.task.networks):
         return []
@@ -79,8 +79,8 @@ def _spec_with_effective_routes(snapshot: Snapshot, before: Service, after: Serv
 def _lost_guard_warnings(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
     """Yields a warning for each kind of guard (`basic-auth`, `allow`, `login`) that routes lose.
 
-    Only changes by Compose files and labels get it, because there a guard may be left out by mistake. A command's flags
-    remove only the guards that they name."""
+    It warns only if the routes come from a Compose file or from labels, where a guard may be left out by mistake. A command's
+    flags remove only the guards that they name."""
     if STACK_LABEL not in after.labels and not any(route.label for route in (*before.routes, *after.routes)):
         return
     routed = snapshot.services.with_domains(deciding_domains(before, after))
@@ -100,7 +100,10 @@ def _warnings_for_guards_kept_by_rollback(snapshot: Snapshot, service: Service) 
         for route in service.spec.routes
         if not has_guards_of(earlier.get(prefix_of(route), Route()), route)
     ]:
-        yield f"the rollback keeps the guards of {some_of(names, MAX_NAMED)}; `service update --domain-add` changes them"
+        yield (
+            f"the rollback keeps the guards of {some_of(names, MAX_NAMED)} (basic-auth, allow or login) as they are now; "
+            "`service update --domain-add` changes them"
+        )
 
 
 def _guard_bypass_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
@@ -109,8 +112,8 @@ def _guard_bypass_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[st
     if guarded and default is not None and default.id in dict(networks_of(snapshot, spec.task)):
         leave = f"--network-rm {DEFAULT_NETWORK} " if spec.task.networks else ""
         yield (
-            f'other services on the network "{DEFAULT_NETWORK}" reach "{spec.name}" without the guards of '
-            f"{some_of(sorted(guarded), MAX_NAMED)}; give it a network of its own: "
+            f'other services on the network "{DEFAULT_NETWORK}" can reach "{spec.name}" without the basic-auth, '
+            f"allow or login of {some_of(sorted(guarded), MAX_NAMED)}; give it a network of its own: "
             f"swarmctl network create {spec.name} && "
             f"swarmctl service update {leave}--network-add {spec.name} {spec.name}"
         )
@@ -123,7 +126,8 @@ def _guard_bypass_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[st
 
 
 def _describe_swarm_addresses_in(snapshot: Snapshot, subnet: str) -> str:
-    """Names addresses in `subnet` from which containers call the proxy. Empty if it has none."""
+    """Names an address pool, network or node in `subnet` from whose addresses containers can reach the proxy. Empty if
+    none."""
     wanted = ip_network(subnet)
     for pool in (*((snapshot.cluster or Cluster()).spec.address_pools or DEFAULT_POOLS), BRIDGE_POOL):
         if wanted.overlaps(whole := ip_network(pool, strict=False)) and wanted.prefixlen <= whole.prefixlen:

@@ -24,7 +24,7 @@ def old_image_files_warnings(snapshot: Snapshot, new: Service) -> Iterator[str]:
     for path in sorted(paths):
         yield (
             f'service "{new.spec.name}" keeps its anonymous volume at {path}, because a task has written data there. '
-            "An earlier image filled it at its start, so the new image may serve those old files.\n"
-            f"  To get the new ones, copy your data to a named volume, and mount that below {path}. "
+            "The volume also has files from an earlier image, so the service may keep serving those old files.\n"
+            f"  To get the new image's files, copy your data to a named volume, and mount that below {path}. "
             f"Then add the label {FRESH_LABEL}=true, which deletes the anonymous volume."
         )

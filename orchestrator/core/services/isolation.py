@@ -20,7 +20,7 @@ _CHECKED: Collection[Kind[Any]] = (kinds.SERVICE, kinds.NETWORK, kinds.VOLUME, k
 
 
 def remove_domains_from_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
-    """Removes the domains of `spec` from the stacks that were cloned from its stack. Commit this together with `spec`."""
+    """Removes the routes for the domains of `spec` from all clones of its stack. Commit the changes together with `spec`."""
     domains, changes = {route.domain for route in spec.routes}, list[Change]()
     clones = (each for each in snapshot.table(kinds.STACK) if each.HasField("copy"))
     if not domains or not any(each.copy.source == spec.labels.get(STACK_LABEL) for each in clones):
@@ -39,7 +39,7 @@ def remove_domains_from_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Ch
 
 
 def save_routes_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
-    """Saves the routes of a service in the clones of its stack, when the service loses all its routes.
+    """Saves a service's routes in each clone of its stack. Call this with the old spec when the service loses all its routes.
 
     The clones still have the service's data, so their routes must keep its `basic-auth`, `allow` and `login`."""
     changes = list[Change]()

@@ -1,4 +1,4 @@
-"""Warns if no node meets the constraints of a global service. It then gets no task whose status could say so."""
+"""Warns if no node meets the constraints of a global service. Such a service gets no pending task that could report that."""
 
 from collections.abc import Iterator
 

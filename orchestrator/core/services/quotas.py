@@ -3,8 +3,9 @@
 Each transaction is checked as a whole, under the API's write lock, so requests cannot race past the check. Only growth
 is refused. A team above its quota can still update and shrink its services, and failed updates roll back.
 
-Cloned stacks never keep a real stack from being deployed. *Previews*, the clones that run a branch, may use the quota that
-production leaves free. *Rehearsals*, the clones that try a deployment in advance, have a separate allowance.
+The usage of cloned stacks never blocks a deployment of *production*, which is everything that is not a clone. *Previews*,
+the clones that run a Git branch, may use the quota that production leaves free. *Rehearsals*, the clones that try a
+deployment in advance, have a separate allowance of `REHEARSAL_ROOM` times the quota.
 """
 
 import math
@@ -135,9 +136,9 @@ def _usage_of_service(snapshot: Snapshot, service: Service) -> Counter[str]:
 
 
 def _usage_of_team(snapshot: Snapshot, team: TeamSpec, use: _QuotaCategory) -> Counter[str]:
-    """How much of its quotas the team uses.
+    """How much of its quotas the team uses in the category `use`. The usage for PREVIEW includes that of PRODUCTION.
 
-    Earlier versions of secrets and configs do not count, because members cannot remove them."""
+    Earlier versions of secrets and configs are left out, because members cannot remove them."""
     owns, counted = (
         name_matcher(prefixes_of(team)),
         {use, _QuotaCategory.PRODUCTION} if use is _QuotaCategory.PREVIEW else {use},

@@ -29,7 +29,7 @@ def check_volume_driver(mount: types.Mount, declared: types.VolumeSpec) -> None:
     if mount.source == declared.name and plugin_of(mount.volume.spec) not in ("", plugin_of(declared)):
         raise InvalidArgument(
             f'volume "{declared.name}" is declared with the driver {declared.driver or DRIVER}, but mounted with '
-            f"{mount.volume.spec.driver}; choose another name"
+            f"{mount.volume.spec.driver}; leave the driver out of the mount, or give the volume another name"
         )
 
 

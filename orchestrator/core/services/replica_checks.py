@@ -1,10 +1,10 @@
-"""Refuses several replicas with one local volume until the user says whether they share the files. Pure.
+"""Refuses several replicas that write to one local volume, until the user says whether they may share its files. Pure.
 
-The user says so with the label `swarm.database`. This is not among the checks of every change
-(`gate.check_and_plan_service_change`), because only a user can add that label. Rollbacks, cloned stacks and Docker's
-clients skip it. The check also needs the whole deployment, and the ports of its images. A service that already runs this
-way may stay as it is, but it may not get more replicas.
-"""
+The user says so with the label `swarm.database`. A service that already has such replicas may keep them, but may not get
+more.
+
+`gate.check_and_plan_service_change` does not run this check, because rollbacks, cloned stacks and Docker's clients skip it:
+only a user can add the label. The check also needs all services of a deployment, and the ports of their images."""
 
 from collections.abc import Iterable, Iterator
 from copy import deepcopy
@@ -85,7 +85,8 @@ def _shared_volume_errors(before: Snapshot, after: Snapshot, new: Service) -> It
         )
     else:
         yield (
-            f'service "{spec.name}" would have {count} that write to the volume {names[0]}, but each node has its own; '
+            f'service "{spec.name}" would have {count} that write to the volume {names[0]}, '
+            "but each node has its own volume of that name; "
             f"if they may all write the same files, add the label {DATABASE_LABEL}=false; "
             f"for a new, empty volume each, {in_slots}"
         )

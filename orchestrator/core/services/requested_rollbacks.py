@@ -42,13 +42,14 @@ def roll_back_service(
     ids: IdSource,
     toggles: bool = False,
 ) -> AdmittedChanges:
-    """Restores the task spec of revision `number`. If that is 0, it restores the last successful one before the current.
+    """Restores the task spec of revision `number`. For 0, that is the last successful revision before the current one.
 
-    Any rollback ends the service's canary. Without a number, that is all it does to a service with a canary. Without a
-    number, it also leaves a requested rollback that is under way as it is. With `toggles`, the service returns to the
-    previous revision even if that was rolled back, as in Docker.
+    Any rollback ends the service's canary. If `number` is 0, a service with a canary only loses the canary, and a requested
+    rollback that is under way continues unchanged. With `toggles`, the service returns to the previous revision even if an
+    earlier rollback undid that revision, as in Docker.
 
-    `spec_after_rollback` says which other settings are restored. Raises FailedPrecondition, Conflict, NotFound."""
+    `spec_after_rollback` says which other settings are restored. Raises FailedPrecondition if the rollback is impossible or
+    unsafe, Conflict if `version` is outdated, and NotFound if there is no revision `number`."""
     check_updatable(service, version or service.meta.version)
     if service.HasField("canary") and number in (0, snapshot.revisions[service.revision_id].number):
         changed = copy_of(service)
@@ -181,8 +182,8 @@ def _check_not_one_way(snapshot: Snapshot, service: types_pb2.Service, previous:
     That approval means that older versions are known to fail on the data that the deployment leaves."""
     if one_way := snapshot.releases.irreversible_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(
-            f'service "{service.spec.name}" failed with its previous version on the data of release {one_way.number}, '
-            f"which was approved as one-way; deploy a fix, or return to its snapshots as `swarmctl status` says; "
+            f'service "{service.spec.name}" is not rolled back, because release {one_way.number} was approved as one-way: '
+            "earlier versions fail on its data; deploy a fix, or return to the volume snapshots as `swarmctl status` says; "
             f"--to {previous.number} starts that revision on today's data"
         )
 
@@ -241,7 +242,8 @@ def _check_spec_can_be_restored(
     if (gone := snapshot.describe_missing_object(restored.task)) or problem:
         reason = f"{gone} that it used was removed" if gone else problem
         raise FailedPrecondition(
-            f'service "{service.spec.name}" cannot return to {which}: {reason}; update the service to what it should be'
+            f'service "{service.spec.name}" cannot return to {which}: {reason}; '
+            "set the settings that you want with `swarmctl service update` instead"
         )
 
 
@@ -270,8 +272,8 @@ def _why_no_previous_revision(snapshot: Snapshot, service: types_pb2.Service) ->
 def _is_further_rollback_needless(snapshot: Snapshot, service: types_pb2.Service) -> bool:
     """Whether the service was rolled back already, by the swarm's default failure action or with its stack.
 
-    In a script with `deploy || service rollback`, the second command then has nothing left to do. False if the service's
-    own `failure_action: rollback` did it, because scripts expect a further rollback to be an error then."""
+    In a script with `deploy || service rollback`, the second command then has nothing left to do. False if the service rolled
+    back because its spec sets `failure_action: rollback`, because scripts then expect a further rollback to fail."""
     if is_paused(service):
         return False
     has_asked = service.spec.update.failure_action == types_pb2.FAILURE_ACTION_ROLLBACK

@@ -13,9 +13,9 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
 def restart_updates_after_isolation(snapshot: Snapshot, cluster: Cluster, now: float) -> list[Change]:
-    """Restarts the running updates when the swarm's isolation ends, so that failures during the isolation are ignored.
+    """Resets the start time of the updates that were in progress in the backup, if `cluster` ends the swarm's isolation.
 
-    The changes belong in the transaction that writes `cluster`."""
+    Those updates then ignore the tasks that failed during the isolation. Commit the changes together with `cluster`."""
     if is_isolated(cluster) or not is_isolated(snapshot.cluster):
         return []
     changes: list[Change] = []

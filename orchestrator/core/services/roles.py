@@ -10,9 +10,9 @@ from orchestrator.core.store import Snapshot
 
 
 def with_data_role(snapshot: Snapshot, service: Service, new: Task) -> Task:
-    """Tells a new task whether it is a database, whether it must be the only writer, and whether it needs a lease.
+    """Records in the task `new` whether it is a database, must be the only writer of its data, and needs a lease.
 
-    A node stops a task with a lease when it loses the managers. Changes and returns `new`."""
+    A node that loses contact with the managers stops its tasks that have a lease. Modifies `new` in place and returns it."""
     new.role = role_of(snapshot, service).kind
     new.is_application = (
         bool(volume_mounts(service.spec.task)) and volume_sharing_of(snapshot, service) is VolumeSharing.SHARED

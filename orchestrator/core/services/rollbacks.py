@@ -44,11 +44,11 @@ def save_routes_in_revision(revision: ServiceRevision, service: Service) -> list
 def spec_after_rollback(
     snapshot: Snapshot, service: Service, target: ServiceRevision, *, takes_closed: bool = False
 ) -> tuple[ServiceSpec, str]:
-    """Returns the spec after a rollback to `target`, and the reason if its routes cannot be restored.
+    """Returns the spec after a rollback to `target`, and the reason why its routes cannot be restored, or an empty string.
 
-    In that case the routes stay as they are. With `takes_closed`, routes with which other services only refuse requests
-    are no conflict. The caller must then commit the changes of `gate.check_and_plan_service_change`, which remove those
-    routes."""
+    If there is such a reason, the spec keeps the current routes. With `takes_closed`, a restored route may take the path of
+    another service's *closed route*, which only refuses requests. The caller must then commit the changes of
+    `gate.check_and_plan_service_change`, which remove that closed route."""
     kept = deepcopy(service.spec)
     kept.task.CopyFrom(target.spec.task)
     keep_quorum(kept, service.spec)

@@ -22,7 +22,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 
 def resolve_route_secrets(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
-    """Fills in the id and the name of each secret that the routes name. Raises NotFound."""
+    """Fills in the id and the name of each secret that the routes refer to. Raises NotFound if one does not exist."""
     for secret in route_secrets(spec.routes):
         try:
             found = find(snapshot, kinds.SECRET, secret.id or secret.name)
@@ -39,7 +39,8 @@ def check_route_secrets(
 ) -> None:
     """Checks the contents of the secrets of new and changed routes. Reading a key is slow, so call it in a thread.
 
-    The secrets whose names are in `skipped` are not checked. Raises InvalidArgument, NotFound."""
+    The secrets whose names are in `skipped` are not checked. Raises InvalidArgument if a route cannot use the content of
+    its secret, and NotFound if the secret does not exist."""
     new = types.ServiceSpec(name=spec.name, routes=[route for route in spec.routes if route not in before.routes])
     resolve_route_secrets(snapshot, new)
     for id_ in {secret.id for secret in route_secrets(new.routes) if secret.name not in skipped}:
@@ -50,7 +51,7 @@ def check_route_secrets(
 
 
 def remove_routes_from_stack_siblings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
-    """Removes the routes of `spec` from the other services of its stack. Commit this together with `spec`."""
+    """The changes that remove the routes of `spec` from the other services of its stack. Commit them together with `spec`."""
     stack, wanted = spec.labels.get(STACK_LABEL), set(map(prefix_of, spec.routes))
     changes: list[Change] = []
     for other in snapshot.services.with_domains(route.domain for route in spec.routes):
@@ -63,9 +64,10 @@ def remove_routes_from_stack_siblings(snapshot: Snapshot, spec: types.ServiceSpe
 
 
 def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> None:
-    """Raises AlreadyExists if another service has one of the routes, or if a service and the proxy would need one port.
+    """Raises AlreadyExists if another service has one of the routes, or if a service and the proxy need the same port.
 
-    `before` is the stored spec, which is empty for a new service. Raises NotFound if `login` names no team."""
+    `before` is the stored spec, which is empty for a new service. Raises NotFound if a route's new `login` option names a
+    team that does not exist."""
     for team in sorted(
         {route.login for route in open_routes(spec)} - {"", ADMINS, *(route.login for route in open_routes(before))}
     ):
@@ -87,7 +89,7 @@ def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.Serv
         domain = (spec if spec.routes or routed is None else routed).routes[0].domain
         raise AlreadyExists(
             f'service "{spec.name}": the proxy needs port {port}/tcp for {domain}; '
-            "publish another port, or use only --domain"
+            "publish another port, or publish none and let clients reach the service through a domain (--domain)"
         )
     if not is_first:
         return

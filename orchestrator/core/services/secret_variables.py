@@ -1,4 +1,4 @@
-"""Refuses a secret as an environment variable if its content cannot be the value of one. Pure."""
+"""Checks that the content of each secret that a service gets as an environment variable is a valid value. Pure."""
 
 from swarm.specs.containers.secret_values import variable_value
 from swarm.specs.containers.task_parts import containers_of

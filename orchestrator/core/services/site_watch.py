@@ -22,9 +22,9 @@ def site_watch_of(service: Service) -> SiteWatch | None:
 
 
 def site_watch_ends_at(service: Service) -> float:
-    """The wall-clock time until which failing requests to the stack's domains can fail the update.
+    """The wall-clock time at which the site watch normally ends: one monitor period after the last old task stopped.
 
-    Infinite while old tasks run. The period is extended if requests fail."""
+    Infinite while old tasks run. The result does not include MAX_EXTENSION, which callers add if requests fail."""
     watch = service.site_watch
     if not watch.HasField("old_stopped_at"):
         return inf

@@ -3,7 +3,7 @@
 A *sole writer* is a database with one replica, or the writer of a single-writer volume. A node kills a task whose
 *lease* the managers have not renewed. So the next task can start safely when a host is lost. But the lease also kills
 the task when the managers are lost. So a sole writer gets none if the failure of a single manager would kill it, or if
-no other node could take over. `volumes.shared_storage` covers the tasks without a lease.
+no other node could take over. For the tasks without a lease, see `volumes.shared_storage`.
 """
 
 from collections.abc import Iterator, Sequence
@@ -61,7 +61,7 @@ def never_overlaps_tasks(snapshot: Snapshot, service: Service) -> bool:
 def needs_lease(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's tasks need a lease, so that a node that loses the managers stops them.
 
-    New tasks get a lease only while this is true, and running tasks keep theirs only as long."""
+    Once this becomes false, new tasks get no lease, and the leases of running tasks are lifted."""
     managers = sum(node.spec.desired_role != NODE_ROLE_WORKER for node in snapshot.nodes.managers())
     if is_singleton(service.spec):
         return True
@@ -92,16 +92,17 @@ def ignored_start_first_warnings(snapshot: Snapshot, old: Service, new: Service)
 
 
 def unlabelled_shared_writer_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
-    """Asks for the label `swarm.database` if a service's only replica begins to write to a volume that several nodes reach.
+    """Warns if a service without the label `swarm.database` has one replica that begins to write to a multi-node volume.
 
     Without the label, nothing shows whether two of its tasks may write there at once."""
     storage = _shared_volume_of_single_replica(snapshot, new)
     is_news = storage and storage != _shared_volume_of_single_replica(snapshot, old)
     if is_news and role_of(snapshot, new).is_undeclared and not never_overlaps_tasks(snapshot, new):
         yield (
-            f"service {new.spec.name} writes to the shared volume {storage}, and if its host is cut off, "
-            "the old task keeps running beside the new one; "
-            f"if only one may write, give it the label {DATABASE_LABEL}=true, and otherwise false"
+            f"service {new.spec.name} writes to the shared volume {storage}, and if its node loses contact with the "
+            "managers, the old task keeps writing there while its replacement runs; "
+            f"if only one task may write at a time, give the service the label {DATABASE_LABEL}=true, "
+            f"and otherwise {DATABASE_LABEL}=false"
         )
 
 
@@ -146,9 +147,9 @@ def _must_be_only_writer(snapshot: Snapshot, service: Service, replicas: int) ->
 
 
 def _may_write_to_file_server(snapshot: Snapshot, service: Service) -> bool:
-    """Whether a database may write data to a host directory on a file server.
+    """Whether the service may write data to a bind-mounted host directory that is on a file server.
 
-    Only a node knows whether a directory is on a file server. Until a task has run, any may be."""
+    Only a node knows whether a directory is on a file server, so this is assumed until a task of the service has run."""
     binds = (each for each in service.spec.task.container.mounts if each.type == MOUNT_TYPE_BIND)
     if not any(not each.read_only and may_hold_data(each) for each in binds):
         return False

@@ -13,7 +13,7 @@ from orchestrator.core.volumes.slots import find_slot_node
 
 
 def split_volume_warnings(snapshot: Snapshot, services: Iterable[types.Service]) -> Iterator[str]:
-    """Warns if any of these services shares volumes with others, and they have their data on different nodes.
+    """Warns if one of `services` and the services that mount the same volumes have their data on different nodes.
 
     Each group of services that share volumes gets one warning."""
     for linked in groups_sharing_volumes(snapshot, services):
@@ -22,7 +22,7 @@ def split_volume_warnings(snapshot: Snapshot, services: Iterable[types.Service])
             shown = some_of(sorted(f"{name} on {snapshot.nodes.name_of(node_id)}" for name, node_id in places))
             yield (
                 f"services that share volumes have their data on different nodes ({shown}), so they see different files; "
-                "constrain them to the node with the data that you need"
+                "decide which node has the right files, and give all these services the constraint node.hostname==NODE"
             )
 
 

@@ -1,12 +1,12 @@
 """The one way to undo a change of a service, for automatic rollbacks, `service rollback` and releases. Pure.
 
 A change has a spec before and a spec after. To undo it, the service gets the spec from before, except for the settings
-that other commands have changed (`edits` says which). The callers choose the change, check that undoing it is safe, and
-pass the result to `gate.check_and_plan_service_change` like any other change.
+that other commands have changed (the module `edits` finds them). The callers choose the change, check that
+undoing it is safe, and pass the result to `gate.check_and_plan_service_change` like any other change.
 
-A rollback is checked less than an update, because it returns to a spec that has already run successfully. So if a
-setting that stays has never run successfully, the result is an update instead. If that update fails, the service goes
-back without that setting.
+A rollback is checked less than an update, because it returns to a spec that has already run successfully. So if the
+service keeps a task setting with which it has never run successfully, the result is an update instead. If that update
+fails, the service is rolled back without that setting.
 
 The service remembers which revisions were rolled back, so that a further rollback does not bring them back.
 """

@@ -53,9 +53,9 @@ def _has_no_stack_or_route(spec: types.ServiceSpec) -> bool:
 
 
 def _may_be_used_as_job(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    """Whether a service outside a stack may be used as a job: it may exit for good, and has no route or port.
+    """Whether the service may be a job in practice: it has no stack, route or port, and its tasks are not always restarted.
 
-    A rollback would run its previous command again."""
+    Such a service is not rolled back by default, because that would run its previous command again."""
     may_finish = spec.task.restart.condition in (types.RESTART_CONDITION_NONE, types.RESTART_CONDITION_ON_FAILURE)
     if not may_finish or not _has_no_stack_or_route(spec) or spec.ports:
         return False
@@ -71,7 +71,7 @@ def effective_failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> typ
 
 
 def default_update_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
-    """The order (start-first or stop-first) of the service's updates, rollbacks and moves, where they set none.
+    """The order (start-first or stop-first) of the service's updates, rollbacks and task moves, if its spec sets none.
 
     If the result is unspecified, updates stop first, but rebalancing and the shutdown of a host start first. A service with
     neither a stack nor a route gets unspecified instead of stop-first. The managers cannot see its clients, so it may serve
@@ -89,7 +89,10 @@ def default_update_order(snapshot: Snapshot, service: types.Service) -> types.Up
 
 
 def effective_update_config(snapshot: Snapshot, service: types.Service) -> types.UpdateConfig:
-    """The service's update settings with the swarm's defaults."""
+    """The service's update settings with the swarm's defaults filled in.
+
+    Stop-first overrides any other order for a singleton, a service for which `always_stops_first` holds, and a service whose
+    new task inherits data in an anonymous volume."""
     config = deepcopy(service.spec.update)
     config.failure_action = effective_failure_action(snapshot, service.spec)
     config.order = config.order or default_update_order(snapshot, service)
@@ -117,12 +120,12 @@ def serving_task(snapshot: Snapshot, service: types.Service) -> types.Task | Non
 
 
 def client_ports_of_service(snapshot: Snapshot, service: types.Service) -> set[int]:
-    """The TCP ports on which the service accepts connections now, except for metrics."""
+    """The TCP ports that a serving task of the service has opened, except for those of Prometheus exporters."""
     return client_ports(serving_task(snapshot, service) or types.Task())
 
 
 def client_ports(task: types.Task) -> set[int]:
-    """The TCP ports that the task has opened, except for metrics."""
+    """The TCP ports that the task has opened, except for those of Prometheus exporters (METRICS_PORTS)."""
     return {port for port in task.status.open_ports if port in DATABASE_PORTS or port not in METRICS_PORTS}
 
 
@@ -148,7 +151,7 @@ def _describe_exclusive_resources(task: types.TaskSpec) -> Iterator[str]:
     if task.container.devices or any(map(device_kind, kinds_of_resources)):
         yield "uses a device"
     if task.container.privileged or task.container.host_pid or task.container.host_ipc:
-        yield "has access to its host"
+        yield "is privileged or shares the PID or IPC namespace of its host"
 
 
 def why_tasks_cannot_overlap(snapshot: Snapshot, service: types.Service) -> str:
@@ -172,7 +175,7 @@ def _reasons_against_overlap(snapshot: Snapshot, service: types.Service) -> Iter
             f"its sidecar {sidecar.spec.name} {use}" for use in _describe_exclusive_resources(sidecar.spec.task)
         )
     if has_separately_updated_sidecar(snapshot, service):
-        yield "another service uses its network"
+        yield "another service shares its network namespace"
     if not all(map(is_ingress, spec.ports)):
         yield "it uses a host port"
     if found := DATABASE_PORTS & {
@@ -224,12 +227,12 @@ def advice_to_set_parallelism(snapshot: Snapshot, service: Service, count: int) 
 
 
 def monitor_period(config: UpdateConfig) -> float:
-    """For how many seconds after its start a failing task fails the update."""
+    """The number of seconds after the start of a new task in which its exit fails the update."""
     return seconds_of(config.monitor) if config.HasField("monitor") else DEFAULT_MONITOR
 
 
 def is_urgent_rollback(service: Service) -> bool:
-    """Whether a rollback is under way that hurries, because most requests fail."""
+    """Whether a rollback is running that skips the monitor period and the wait for connections, because most requests fail."""
     return service.update_status.hurries and service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED
 
 
@@ -239,7 +242,7 @@ def seconds_before_replacing(service: Service) -> float:
 
 
 def max_slots_updating_at_once(service: Service, slots: int) -> int:
-    """In how many slots the update or rollback in force may prepare or start new tasks at the same time.
+    """In how many slots the current update or rollback may prepare or start new tasks at the same time.
 
     While most requests fail, a rollback replaces several slots at once, unless the user has set a parallelism. It does
     not replace all at once, because their old tasks may still run."""

@@ -1,7 +1,7 @@
-"""Gives a new task what its data needs: a stable host name, time to start, and a volume snapshot before a new version. Pure.
+"""Gives a new task with data a stable host name, a longer start timeout, and a volume snapshot before a new version. Pure.
 
-`agent.tasks.data` takes the volume snapshots that a failed update restores, and reports what the new version did to the
-files. `agent.tasks.snapshots` takes those that only a user can restore.
+`agent.tasks.data` takes the volume snapshots that a failed update restores, and reports whether the new version changed
+the files. `agent.tasks.snapshots` takes the volume snapshots that only a user can restore.
 
 A *volume snapshot* saves the files of a volume on its node. A *release* is one deployment of a stack.
 """
@@ -91,10 +91,10 @@ class DataSettings:
 def _tasks_that_determine_data_version(
     service: types.Service, new: types.Task, slot: Sequence[types.Task]
 ) -> list[types.Task]:
-    """The slot's tasks that tell which version has used its data last.
+    """The tasks of the slot that show which version of the service last used the slot's data.
 
-    A task that ended while an older one kept running is left out, because the older one wrote later. It stays if `new`
-    is a retry of it."""
+    A task that ended while an older one kept running is left out, because the older one wrote later. But earlier attempts
+    to run the revision of `new` in the current update are always included."""
     began = seconds_of(service.update_status.started_at)
     retried = {
         task.id for task in slot if task.revision_id == new.revision_id and seconds_of(task.meta.created_at) >= began
@@ -169,7 +169,7 @@ def _has_volume_snapshots_off(spec: types.ServiceSpec) -> bool:
 
 
 def missing_volume_snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.ServiceSpec) -> Iterator[str]:
-    """Warns if a service gets a new version, and some of its data gets no volume snapshot before that."""
+    """Warns if a service that may be a database gets a new version, and some of its data gets no volume snapshot first."""
     if not (databases.may_be_database(spec) and databases.runs_other_version_on_same_data(old.spec, spec)):
         return
     if _has_volume_snapshots_off(spec) and not databases.may_convert_data(snapshot, old):

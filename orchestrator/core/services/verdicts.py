@@ -1,6 +1,6 @@
 """Decides whether an update has failed, and whether a revision has run successfully. Pure.
 
-All code that needs to know that asks here. The answers come from states, causes and times, never from messages. A *release*
+No other module decides these questions. The answers come from states, causes and times, never from messages. A *release*
 is one deployment of a stack.
 
 * A task *fails its update* if it exits before it runs or within the monitor period, if the proxies report that its
@@ -121,7 +121,7 @@ def why_update_failed(service: types.Service, failed: Sequence[types.Task], slot
     task = failed[0]
     why = task.verdict.failure or task.status.error or (task.status.message if is_unready(task) else "")
     why = why or f"it ended with exit code {task.status.container.exit_code}"
-    count = f"{len(failed)} failed, first " if len(failed) > 1 else ""
+    count = f"{len(failed)} tasks failed, including " if len(failed) > 1 else ""
     return f"{count}{_task_name_of(task)}: {why}"
 
 
@@ -130,8 +130,8 @@ def why_service_cannot_start(
 ) -> str:
     """Why a service does not converge outside of an update, for example after it was created. Empty if it still may.
 
-    Both lists have the newest task of some slots. The tasks in `ended` have failed for good. Those are reported only if
-    the `pending` tasks show no failure."""
+    `pending` has the newest task of each slot that may still start, and `ended` that of each slot that has failed for good.
+    A task in `ended` is reported only if no task in `pending` shows a failure."""
     for task in pending:
         if task.status.state == types.TASK_STATE_STARTING and task.status.error:
             return f"task {_task_name_of(task)} is {task.status.error}"
@@ -193,7 +193,9 @@ def _task_name_of(task: types.Task) -> str:
 
 
 def last_successful_revision_id(snapshot: Snapshot, service: types.Service) -> str:
-    """The id of the current revision if it has run successfully, else of the previous one. Empty if there is none."""
+    """The id of the current revision if it has run successfully or may have converted the service's data.
+
+    Otherwise the id of the previous revision, which is empty if there is none."""
     return (
         service.revision_id
         if _should_rollback_return_to_current_revision(snapshot, service)
@@ -254,7 +256,7 @@ def _should_rollback_return_to_current_revision(snapshot: Snapshot, service: typ
 
 
 def _have_current_tasks_only_added_files(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the tasks of the current revision have only added files."""
+    """Whether no task of the current revision has changed the data files that existed before it, as its node reports."""
     own = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
     return all(task.status.has_only_added for task in own if may_have_changed_data(task))
 

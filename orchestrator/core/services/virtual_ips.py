@@ -12,7 +12,8 @@ from orchestrator.validation.services import address_subject, check_fixed_addres
 def check_virtual_ips(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
     """Checks that the virtual IPs that the spec asks for are valid and free.
 
-    `spec` names its networks by id. Raises InvalidArgument, AlreadyExists."""
+    `spec` names its networks by id. Raises AlreadyExists if another service has or requests one of the addresses, and
+    InvalidArgument if an address is unavailable for any other reason."""
     for wanted in spec.task.networks:
         if not wanted.virtual_ip:
             continue

@@ -1,7 +1,7 @@
 """The replicated state of the cluster: tables, snapshots, transactions and watches. Only committed entries change it.
 
-Begin with `snapshot`, which readers use, and `transactions`, which writers use. It imports only `orchestrator.core.consensus`
-and `swarm`.
+Begin with `snapshot`, which readers use, and `transactions`, which writers use. This package imports only
+`orchestrator.core.consensus` and `swarm`.
 
 Objects are the protobuf messages of `types.proto`. Never change one that is in a snapshot; copy it first.
 """

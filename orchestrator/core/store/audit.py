@@ -60,9 +60,9 @@ class AuditLog:
             self._store_record(record)
 
     def _store_record(self, record: AuditRecord) -> None:
-        """Adds a record. The records of changes share one size limit, and each other group (`share_of`) has its own.
+        """Adds a record to its group, and drops the group's oldest records while the group exceeds its size limit.
 
-        Above a limit, the oldest records of that group are dropped.
+        Each type of record is a group, but records from nodes and refusals of anonymous callers have their own (`share_of`).
         """
         share, data = share_of(record), record.SerializeToString(deterministic=True)
         with self._lock:
@@ -151,14 +151,14 @@ def _service_verb_and_fields(old: Service, new: Service, fields: list[str]) -> t
 
 
 def _describe_stack_change(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:
-    """The action, target and detail for a changed stack, or None. It covers the release policy and scheduled rehearsals."""
+    """The action, target and detail for a change of a stack's release policy or scheduled rehearsal. Otherwise None."""
     settings = {"x-release": old.policy != new.policy, "scheduled rehearsal": old.scheduled != new.scheduled}
     changed = [name for name, differs in settings.items() if differs]
     return ("stack update", new.spec.name, ", ".join(changed)) if changed else None
 
 
 def _describe_new_release(release: stacks.Release) -> tuple[str, str, str] | None:
-    """The action, target and detail for a new release. None if it only records a state that other commands made."""
+    """The action, target and detail for a new release. None if it only records services that were changed directly."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return None
     if release.HasField("rehearsal"):

@@ -1,8 +1,8 @@
 """The changes that a transaction can commit.
 
 `Create`, `Update` and `Remove` concern whole objects. `SetTaskStatus` and `SetDesiredState` each change one part of a task:
-agents report the status, and controllers set the desired state. Both parts only move forward and need no version check. So
-a status report never makes a controller's transaction fail.
+agents report the status, and controllers set the desired state. Neither state can return to an earlier one, so they
+need no version check, and a status report never makes a controller's transaction fail.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -93,7 +93,7 @@ def to_action(change: Change, action: store_pb2.Action | None = None) -> store_p
 
 
 def from_action(action: store_pb2.Action) -> Change:
-    """The change that `action` describes. Its objects are parts of `action`: copy an object before you keep it.
+    """Decodes an `Action`. The change shares its messages with `action`, so copy them to keep them.
 
     Raises NewerVersion if this program does not know the kind of action."""
     match action.WhichOneof("action"):

@@ -2,7 +2,7 @@
 
 A store with a hundred thousand tasks has even more objects. A full collection would scan them for up to a second, and nothing
 else runs in the process meanwhile. That is long enough to lose an election. The scan is also useless: the objects form no
-cycles, so reference counting frees them. Therefore each collection first takes the new ones off the collector's lists.
+cycles, so reference counting frees them. Therefore the store's new objects are untracked before each collection.
 
 `gc.freeze` cannot do this job, because it freezes all objects of the moment. A call that ends with an exception leaves a cycle,
 and a frozen cycle would keep its snapshot in memory forever.
@@ -49,8 +49,9 @@ def exempt_store_from_gc() -> None:
 def _untrack_new_objects(phase: str, _: object) -> None:
     """Hides the new tasks, nodes and other `acyclic` objects from the collector when a collection starts.
 
-    No other thread may run while we hold the young objects. It may be filling a tuple, and Python raises SystemError if that
-    has a second reference. So the steps are lazy, and one call runs them all without any Python code."""
+    No other thread may run while the list `young` refers to the new objects: that thread may be filling a tuple, and Python
+    raises SystemError if such a tuple has a second reference. So the steps are lazy iterators, and one call runs them all
+    without executing any Python code."""
     if phase == "start":
         young: list[object] = []
         fetch = map(young.extend, map(gc.get_objects, [0]))

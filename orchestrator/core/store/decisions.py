@@ -1,4 +1,4 @@
-"""What a controller, the allocator or the scheduler decides: changes to commit, and when to run again."""
+"""The result of a run of a controller, the allocator or the scheduler: changes to commit, and when to run again."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from orchestrator.core.store.objects import copy_of
 
 @dataclass(frozen=True)
 class Decision:
-    """The changes to commit, in order, and the wall-clock time at which to decide again even if nothing changes, if any."""
+    """The changes to commit, in order. `wake_at`, if set, is the wall-clock time to run again even if nothing changes."""
 
     changes: tuple[Change, ...] = ()
     wake_at: float | None = None

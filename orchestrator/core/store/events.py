@@ -1,7 +1,7 @@
 """Describes changes of the store as events, as `swarmctl events` shows them.
 
 Types, actions and attributes have Docker's names where Docker has them. The actions of tasks are those that Docker gives to
-containers. Every new kind of object has the events `create`, `update` and `remove` without any code here.
+containers. A kind of object that is not in `_EVENTS_BY_KIND` gets the events `create`, `update` and `remove`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -106,7 +106,7 @@ def _node_fields(node: types.Node) -> dict[str, str]:
 def _service_events(old: types.Service | None, new: types.Service | None, snapshot: Snapshot) -> ActionsWithAttributes:
     """Yields the event for a change of a service.
 
-    The event `remove` comes as soon as the removal is requested. Its tasks stop a little later."""
+    The event `remove` comes as soon as the removal is requested. The service's tasks stop a little later."""
     service = new or old
     assert service is not None
     attributes = {"name": service.spec.name}

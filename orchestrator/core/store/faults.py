@@ -45,7 +45,7 @@ class Faults:
     def guard(self, step: str, kind: Kind[Any] | None = None, id_: str = "") -> Guard:
         """A context manager that records an exception in its block as a fault.
 
-        The block must do what may raise before it changes any state that other objects share."""
+        Nothing is undone, so the block must run all code that may raise before it changes state that other objects share."""
         return Guard(self, step, kind, id_)
 
     def record_fault(self, fault: Fault, error: Exception) -> bool:

@@ -1,7 +1,8 @@
 """Hashes of the store's objects, one for each kind (such as services), for comparing the states of managers. Pure.
 
-A kind's hash is the XOR of those of its objects. So the order does not matter, and the difference between two managers stays
-the same while only equal objects change. Two followers can therefore be compared through the leader, at different indexes.
+A kind's hash is the XOR of those of its objects. So the order does not matter, and the XOR of two managers' hashes stays the
+same as long as only objects change on which they agree. Two followers can therefore be compared by comparing each with the
+leader, even at different indexes of the Raft log.
 """
 
 from collections.abc import Mapping

@@ -1,6 +1,6 @@
 """Keeps the newest events of the swarm, for `swarmctl events`.
 
-Every member derives the same events from the entries that it applies, so a new leader continues the history without gaps, and
+Every manager derives the same events from the log entries it applies, so a new leader continues the history without gaps, and
 the log needs no second copy. Raft snapshots contain the events.
 
 Each action of each type of object has its own limit. So a service that restarts all the time does not displace the rare
@@ -78,7 +78,7 @@ class EventHistory:
         return [data for _, _, data in sorted(found)]
 
     def events_since(self, kind: str, action: str, *, since: float) -> list[Event]:
-        """The events of one action that happened after the wall-clock time `since`, the newest first."""
+        """The events with this object type and action from the wall-clock time `since` on, the newest first."""
         found = []
         with self._lock:
             kept = tuple(self._kept.get((kind, action), ()))

@@ -18,7 +18,7 @@ PAUSE = 0.1  # seconds until a job that has returned may run again
 class ObjectJob(NamedTuple):
     """The background work for one stored object.
 
-    `run` is called again after an error, so it reads its object from the store."""
+    `run` is called again after an error, so each call must read the current object from the store."""
 
     name: str  # unique in the process; `status` shows it if the job fails
     run: Loop
@@ -31,10 +31,10 @@ async def run_jobs(
     jobs_of: Callable[[Snapshot], Iterable[ObjectJob]],
     supervisor: Supervisor,
 ) -> None:
-    """Keeps the jobs running that `jobs_of` lists, and cancels the others. Runs until cancelled.
+    """Runs each job that `jobs_of` lists, and cancels jobs that it no longer lists. Runs until cancelled.
 
-    It calls `jobs_of` again when a `watched` kind changes, and when a job returns. Two tasks with one name never
-    overlap."""
+    Calls `jobs_of` again when an object of a `watched` kind changes, and when a job returns. Two jobs with the same name
+    never run at the same time."""
     running: dict[str, tuple[ObjectJob, asyncio.Task[None]]] = {}
 
     async def supervised(job: ObjectJob) -> None:

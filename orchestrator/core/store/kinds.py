@@ -205,7 +205,7 @@ def key_of(obj: StoreObject) -> Key:
 
 
 def references_in_task_spec(task: types.TaskSpec) -> Iterator[tuple[Kind[Any], Reference]]:
-    """All references of a task spec to objects, each with the object's kind."""
+    """A task spec's references to volumes, secrets and configs (the kinds with `named_by`), each with its kind."""
     for kind in KINDS.values():
         if kind.named_by is not None:
             for reference in kind.named_by(task):
@@ -213,11 +213,11 @@ def references_in_task_spec(task: types.TaskSpec) -> Iterator[tuple[Kind[Any], R
 
 
 def keys_used_by_task(task: types.TaskSpec) -> Iterator[Key]:
-    """The keys of all objects that a stored task spec refers to."""
+    """The keys of the volumes, secrets and configs that a stored task spec refers to."""
     return ((kind, reference.id) for kind, reference in references_in_task_spec(task))
 
 
 def keys_used_by(spec: types.ServiceSpec) -> Iterator[Key]:
-    """The keys of all objects that a stored service spec refers to: those of its tasks, and the secrets of its routes."""
+    """The keys of the objects that a stored service spec refers to in its task spec, and of the secrets of its routes."""
     yield from keys_used_by_task(spec.task)
     yield from ((SECRET, secret.id) for secret in route_secrets(spec.routes))

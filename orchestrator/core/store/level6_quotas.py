@@ -1,9 +1,8 @@
 """Checks the quotas of teams for old entries of the Raft log, up to feature level (format version) 6.
 
-The releases that wrote these entries checked quotas only when they applied them.
-This is a stored format. An entry of that level must have the same result on every manager, so never correct this
-module, and do not share its calculations with other modules. `services.quotas` has the rules that the leader checks
-before it proposes an entry.
+The versions of this program that wrote these entries checked quotas only while applying an entry. Replaying such an entry
+must give the same result on every manager, so never change these checks, even to fix a bug, and do not share their
+calculations with other modules. `services.quotas` has the current checks, which the leader runs before it proposes an entry.
 """
 
 from collections import Counter

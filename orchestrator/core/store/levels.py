@@ -6,7 +6,8 @@ newer log, it stops before its state can differ from that of the others.
 
 Raise `SUPPORTED` with every change that an older manager would misread: a new kind of action or object, or a field that
 changes how an entry is applied. One new level for each release is enough. Settings that users choose need no check here:
-the option `known_since` of their field holds them back (`swarm.rules.feature_levels`). See docs/internals/extending.md.
+the protobuf option `known_since` gives the level below which a field is refused (`swarm.rules.feature_levels`).
+See docs/internals/extending.md.
 """
 
 from swarm.basics.errors import FailedPrecondition, InternalError
@@ -35,7 +36,10 @@ def stored_level(cluster: Cluster | None) -> int:
 def check_level_is_readable(schema: int, what: str) -> None:
     """Raises NewerVersion if `what` was written at a level that this program does not know."""
     if schema > SUPPORTED:
-        raise NewerVersion(f"{what} has schema {schema}, this manager knows up to {SUPPORTED}; update it")
+        raise NewerVersion(
+            f"cannot read {what}, which has feature level {schema}: this manager is too old and supports up to {SUPPORTED}; "
+            "update it to a newer release"
+        )
 
 
 def check_level_is_writable(since: int, level: int, what: str) -> None:
@@ -50,5 +54,6 @@ def check_cluster_level(cluster: Cluster | None) -> None:
     """Raises NewerVersion if the cluster's feature level is higher than this program supports."""
     if cluster is not None and cluster.feature_level > SUPPORTED:
         raise NewerVersion(
-            f"the swarm is at feature level {cluster.feature_level}, this manager supports up to {SUPPORTED}; update it"
+            f"the swarm is at feature level {cluster.feature_level}, but this manager is too old "
+            f"and supports up to {SUPPORTED}; update it to a newer release"
         )

@@ -1,4 +1,6 @@
-"""The maps inside tables. A map never changes: `open_draft` returns a draft of the next one, and `finish_draft` completes it.
+"""The immutable maps inside tables.
+
+`open_draft` returns a *draft*, which is an editable version of a map. `finish_draft` turns the draft into a new map.
 
 A small map is a dict, and its draft is a copy. A large map is a hash trie of `rpds`, which shares its unchanged parts with the
 previous version. Most maps are small even in a large swarm, and a dict is many times faster to read and to iterate.

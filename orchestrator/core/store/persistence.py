@@ -1,8 +1,9 @@
 """Serialises the whole store for a Raft snapshot, as a stream of bytes, and reads it back.
 
 A stream is a sequence of frames. Each frame has 4 bytes of length (big endian) and a `SnapshotFrame`. The last frame says
-how many objects there are. `load` accepts the stream in chunks of any size. Objects are ordered by id. The entries of
-their maps are not, so equal states may give different bytes; `hashes` compares states.
+how many objects there are. `load` accepts the stream in chunks of any size. Objects are ordered by kind and id, but the
+entries of protobuf map fields have no fixed order, so equal states may give different bytes. Use the module `hashes` to
+compare states.
 """
 
 import struct

@@ -14,7 +14,7 @@ from orchestrator.core.store.tables import IndexKey, Table
 
 
 class ReleaseTable(Table[Release]):
-    """Releases, by the name of their stack, and by the digests of their images that the swarm stores, not a registry."""
+    """Releases, by the name of their stack and by image digest. Only images that the swarm itself stores are indexed."""
 
     __slots__ = ()
 
@@ -53,7 +53,7 @@ class ReleaseTable(Table[Release]):
         return self._find("rehearsing", True)
 
     def with_image(self, digest: str) -> tuple[Release, ...]:
-        """The releases and rehearsals that use the image with this digest, which the swarm stores, not a registry."""
+        """The releases and rehearsals that use the image with this digest. Finds only images that the swarm itself stores."""
         return self._find("image", digest)
 
     @staticmethod

@@ -1,4 +1,4 @@
-"""Paces periodic work that only some objects need, so that it wakes no process while there are none."""
+"""Paces a periodic loop, and lets it sleep without a timer while no stored object needs its work."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field

@@ -31,9 +31,9 @@ def check_name_is_unique(editor: Editor[Any], old: object, new: Any) -> None:
 
 
 def check_version_number(editor: Editor[Any], old: object, new: Any) -> None:
-    """Raises Conflict unless a new version of a secret or config has the number after that of the newest version.
+    """Raises Conflict unless a new version of a secret or config is numbered one higher than the newest stored version.
 
-    A first version needs a free name instead.
+    For version 1, raises AlreadyExists if the name is taken.
     """
     if old is not None:
         return
@@ -43,7 +43,7 @@ def check_version_number(editor: Editor[Any], old: object, new: Any) -> None:
         check_name_is_unique(editor, old, new)
     elif new.number != newest + 1:
         raise Conflict(
-            f'{type(new).__name__.lower()} "{new.spec.name}" changed in the meantime; read it again and repeat'
+            f'{type(new).__name__.lower()} "{new.spec.name}" was changed by another request in the meantime; try again'
         )
 
 
@@ -79,7 +79,9 @@ def check_service(services: Editor[Service], old: Service | None, new: Service) 
 
 
 def check_volume(volumes: Editor[Volume], old: Volume | None, new: Volume) -> None:
-    """Raises AlreadyExists if another volume has this name, unless `new` only exists while a volume moves (`namesake`)."""
+    """Raises AlreadyExists if another volume has this name.
+
+    The temporary object that tracks the move of a node's volume (`Volume.namesake`) may share its name with others."""
     if not new.HasField("namesake"):
         check_name_is_unique(volumes, old, new)
 
@@ -117,13 +119,9 @@ def check_task(tasks: TaskEditor, old: Task | None, new: Task) -> None:
     if old is not None:
         before, after = old.status.state, new.status.state
         if after < before or (is_final(before) and after not in (before, TASK_STATE_ORPHANED)):
-            raise Conflict(
-                f"task {new.id} changed its state in the meantime (state {before}, not {after}); read it again and repeat"
-            )
+            raise Conflict(f"task {new.id} was not updated, because its state changed in the meantime; try again")
         if new.desired_state < old.desired_state:
-            raise Conflict(
-                f"task {new.id} was not changed, because it was told to stop in the meantime; read it again and repeat"
-            )
+            raise Conflict(f"task {new.id} was not changed, because it was told to stop in the meantime; try again")
         if old.attachments == new.attachments:
             return
     if is_confirmed_stopped(new):
@@ -132,5 +130,6 @@ def check_task(tasks: TaskEditor, old: Task | None, new: Task) -> None:
         holder = tasks.address_holder(attachment.network_id, bare_address(attachment.address))
         if holder and holder != new.id:
             raise Conflict(
-                f"address {attachment.address} of network {attachment.network_id} belongs to task {holder}; allocate another"
+                f"task {new.id} cannot get address {attachment.address} on network {attachment.network_id}, "
+                f"because task {holder} still has it"
             )

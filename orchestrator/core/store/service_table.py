@@ -109,9 +109,9 @@ class ServiceTable(Table[Service]):
         return list({each.id: each for domain in sorted(set(domains)) for each in self.with_domain(domain)}.values())
 
     def may_mount(self, source: str) -> tuple[Service, ...]:
-        """The services that mount this volume or host path, and those whose mounts may do so through a template.
+        """The services that mount this volume or host path, or have a placeholder such as `{{.Task.Slot}}` in a mount's source.
 
-        The latter have a placeholder such as `{{.Task.Slot}}` in any mount's source. A service may be listed twice."""
+        A service that does both is listed twice."""
         return self._find("mount", source) + self._find("mount", _ANY_SOURCE)
 
     def may_mount_as_cache(self, source: str) -> bool:
@@ -160,7 +160,7 @@ class ServiceTable(Table[Service]):
 
 
 class RevisionTable(Table[ServiceRevision]):
-    """Service revisions, by service, by what they mount, and by their image's digest if the swarm stores it, not a registry."""
+    """Service revisions, by service, by mount source, and by the digests of the images that the swarm itself stores."""
 
     __slots__ = ()
 
@@ -173,7 +173,7 @@ class RevisionTable(Table[ServiceRevision]):
         return list(filter(None, map(self.get, sorted(ids))))
 
     def with_image(self, digest: str) -> tuple[ServiceRevision, ...]:
-        """The revisions that use the image with this digest, which the swarm stores, not a registry."""
+        """The revisions that use the image with this digest. Finds only images that the swarm itself stores."""
         return self._find("image", digest)
 
     @staticmethod

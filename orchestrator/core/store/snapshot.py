@@ -124,8 +124,8 @@ class Snapshot:
     def with_changes(self, changes: Iterable[Change]) -> Snapshot:
         """The state that `changes` would lead to. Raises what `apply_changes` raises.
 
-        Versions and times stay the same. So later changes of the result can be merged with `changes` into one transaction
-        (`merge_changes`)."""
+        The objects keep their versions and timestamps. So changes that are computed from the returned snapshot can be merged
+        with `changes` into one transaction (`merge_changes`)."""
         return apply_changes(self, changes, None)[0]
 
 
@@ -141,7 +141,7 @@ class ObjectChange(NamedTuple):
 
 @dataclass(frozen=True)
 class Stamp:
-    """A committed entry's index and the leader's time of writing. They become the version and time of changed objects."""
+    """The index of a committed entry and the time when the leader wrote it. Changed objects get them as version and time."""
 
     index: int
     at: Timestamp
@@ -153,8 +153,8 @@ def apply_changes(
 ) -> tuple[Snapshot, Sequence[ObjectChange]]:
     """The next snapshot, and the changed objects in order.
 
-    Raises Conflict if an object changed since it was read or an address is taken. Raises AlreadyExists if an id, a name or a
-    port is taken."""
+    Raises Conflict if an object has changed since it was read, and AlreadyExists if a new object's id is taken. Also raises
+    one of these errors if a change breaks a rule of its kind (`Kind.check`), for example because a name or address is taken."""
     draft = _SnapshotDraft(snapshot, stamp)
     for change in changes:
         draft.apply(change)
@@ -224,7 +224,7 @@ class _SnapshotDraft:
         if old is None:
             return
         if version and old.meta.version != version:
-            raise Conflict(f"{key[0].name} {key[1]} changed in the meantime; read it again and repeat")
+            raise Conflict(f"{key[0].name} {key[1]} was not removed, because it changed in the meantime; try again")
         self.editor(key[0]).delete(key[1])
         self.effects.append(ObjectChange(key[0], key[1], old, None))
 
@@ -254,7 +254,9 @@ class _SnapshotDraft:
             self._put(task, moved)
 
     def _put(self, old: StoreObject | None, new: StoreObject) -> None:
-        """Stores `new`. If there is a stamp, `new` is a private copy and gets its version and times."""
+        """Checks `new` against the rule of its kind, stores it, and records the change in `effects`.
+
+        If there is a stamp, this sets the version and times of `new` in place, so the caller must pass a copy."""
         kind = kind_of(new)
         if self.stamp is not None:
             self._set_version_and_times(new, old, self.stamp)

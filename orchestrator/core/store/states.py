@@ -107,9 +107,9 @@ def is_unplaceable(task: Task) -> bool:
 
 
 def is_stuck(task: Task) -> bool:
-    """Whether a task that takes no traffic has a problem, and is not just starting.
+    """Whether the task cannot be placed, no longer passes its readiness check, has ended, or replaces a task that failed.
 
-    Such a task cannot be placed, fails its readiness check, has exited, or replaces a task that failed.
+    For a task that gets no traffic, this tells a problem from a normal start.
     """
     return is_unplaceable(task) or is_unready(task) or is_ended(task) or task.consecutive_failures > 0
 

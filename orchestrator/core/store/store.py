@@ -80,7 +80,7 @@ class Store:
 
     @contextmanager
     def record_snapshots(self) -> Iterator[Sequence[Snapshot]]:
-        """Yields a list that has the current snapshot, and grows by one for each entry that is applied, up to MAX_RECORDED."""
+        """Yields a list that starts with the current snapshot. Each applied entry appends a snapshot, up to MAX_RECORDED."""
         with self._lock:
             self._recordings.append(states := [self._snapshot])
         try:

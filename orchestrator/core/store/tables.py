@@ -201,14 +201,14 @@ class NodeTable(Table[Node]):
         return self._find("contents", name)
 
     def with_differing_files(self, name: str) -> tuple[Node, ...]:
-        """The nodes that have kept files whose checksums differed between this volume and its replicated copy."""
+        """The nodes that have set aside files from their copy of this volume, because those differed from the originals."""
         return self._find("differing files", name)
 
     def with_possibly_conflicting_files(self, name: str) -> tuple[Node, ...]:
-        """The nodes whose files of this volume could conflict with those of other nodes.
+        """The nodes whose data of this volume could conflict with the data on other nodes.
 
-        Either the managers have or had chosen one node whose files of this volume are in use, or these files have
-        replaced other files of that name.
+        A node is listed if the volume has a primary node (see `VolumeTable.with_primary_node`), if it had one when the data
+        was written, or if the data was chosen over another version of the volume, which was discarded.
         """
         return self._find("history", name)
 
@@ -274,14 +274,14 @@ class VolumeTable(Table[Volume]):
 
     A *copy set* is a group of volumes that are copied at one moment, and fail over together.
 
-    Several nodes may have unrelated volumes of one name. If one of these moves, it gets an object only for that move: a
-    *namesake* (`Volume.namesake`). Lookups by name do not return namesakes.
+    Several nodes may have unrelated local volumes with the same name. While one of them moves to another node, a temporary
+    `Volume` object tracks the move. This object is a *namesake* (`Volume.namesake`). `named` and `by_name` do not return it.
     """
 
     __slots__ = ()
 
     def with_primary_node(self, node_id: str) -> tuple[Volume, ...]:
-        """The volumes whose *primary node* is this one: its files are in use, and other nodes have at most copies."""
+        """The volumes with this *primary node*: the node on which tasks use the volume. Other nodes hold only copies."""
         return self._find("primary", node_id)
 
     def with_copy_on(self, node_id: str) -> tuple[Volume, ...]:
@@ -306,11 +306,11 @@ class VolumeTable(Table[Volume]):
         return self._find("namesake of", service)
 
     def on_node(self, name: str, node_id: str) -> Volume | None:
-        """The object of the node's volume with this name: its temporary one during a move, or else the regular one."""
+        """The namesake of this name whose primary node is `node_id`, or else the regular volume of this name."""
         return next((each for each in self.namesakes(name) if each.home.node_id == node_id), None) or self.by_name(name)
 
     def in_slot(self, name: str, service: str, slot: int) -> Volume | None:
-        """The object of the slot's volume with this name: its temporary one during a move, or else the regular one."""
+        """The namesake of this name that this slot of the service uses, or else the regular volume of this name."""
         own = (
             each
             for each in self.namesakes_used_by_service(service)

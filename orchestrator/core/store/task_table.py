@@ -1,8 +1,8 @@
 """The table of tasks.
 
 Tasks far outnumber other objects, so no caller should have to scan them all. The table finds tasks by slot and by address.
-Every other index is a *tally*: a counter, for example of a node's tasks by revision. `_tally_entries` says which counts
-a task raises. The editor applies the difference between the old and the new task.
+Every other index is a *tally*: a map from keys to numbers of tasks, for example the number of a node's tasks for each revision.
+`_tally_entries` lists the counters that a task adds one to. When a task changes, the editor adjusts those counters.
 """
 
 from collections import Counter
@@ -98,7 +98,10 @@ def _has_problem(task: Task) -> bool:
 
 
 def _sorted_slots(slots: Mapping[SlotKey, tuple[str, ...]]) -> Iterable[tuple[SlotKey, tuple[str, ...]]]:
-    """Sorts slots, so that all managers break ties alike. A huge service stays unsorted, because callers often stop early."""
+    """The slots sorted by key, so that all managers see the same order.
+
+    They stay unsorted if their keys have different types, or if there are more than LARGEST_DICT of them: callers often read
+    only the first few."""
     if len(slots) > LARGEST_DICT or len(set(map(type, slots))) > 1:
         return slots.items()
     return sorted(slots.items())
@@ -172,10 +175,10 @@ class TaskTable(Table[Task]):
         return self._with_ids(self._tally("claims", node_id))
 
     def groups_of_exited_tasks(self, node_id: str) -> Iterable[tuple[str, bool]]:
-        """The groups of the node's tasks that have exited and are not marked for shutdown.
+        """The distinct `(revision_id, needs_more)` pairs of the node's tasks that have exited and are not marked for shutdown.
 
-        Completed tasks of jobs are left out. A group is a revision id and a flag. The flag is True if the tasks need
-        more than the revision's reservations: host ports, or resources for sidecars."""
+        `needs_more` is True for tasks with host ports or sidecars, which need more than the revision's reservations.
+        Completed tasks of jobs are left out."""
         return self._tally("exited groups", node_id)
 
     def in_exited_group(self, node_id: str, revision_id: str, needs_more: bool) -> Iterator[Task]:
@@ -266,7 +269,7 @@ class TaskTable(Table[Task]):
     def only(self, keep: Callable[[Task], object]) -> TaskTable:
         """A table for reading, with only the tasks that `keep` accepts.
 
-        `keep` must decide the same for all tasks of a service."""
+        `keep` must return the same result for all tasks of a service. Counts and `addresses` still include the other tasks."""
         by_service = FilteredMapping(self._by_service, lambda slots: keep(self._objects[next(iter(slots.values()))[0]]))
         return TaskTable(FilteredMapping(self._objects, keep), by_service, self._by_network, self._tallies)
 

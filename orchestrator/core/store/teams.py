@@ -37,7 +37,8 @@ def check_team(teams: Editor[Team], old: Team | None, new: Team) -> None:
             *_describe_shared_resources(other.spec, new.spec),
         ):
             raise AlreadyExists(
-                f'team "{new.spec.name}" would share the {shared[0]} with team "{other.spec.name}"; choose another'
+                f'team "{new.spec.name}" would share the {shared[0]} with team "{other.spec.name}"; '
+                "choose one that no other team owns"
             )
 
 

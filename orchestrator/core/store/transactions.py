@@ -125,16 +125,16 @@ class Transactions:
     async def commit_in_parts(self, changes: Sequence[Change]) -> None:
         """Commits `changes` in order, in as many short entries as they need. Raises what `commit` raises.
 
-        A failure may leave only the first entries committed, so the caller must be able to make the other changes again."""
+        This is not atomic: after a failure, the earlier entries stay committed, and the caller must retry the rest."""
         for part in split_changes(changes, SHORT_ENTRY_BYTES):
             await self._propose(part, Command(), DEFAULT_TIMEOUT)
             if len(part) >= MANY_CHANGES:
                 await self.call_priority.yield_to_calls()
 
     async def update(self, decide: Callable[[Snapshot], Sequence[Change]], *, request_id: str = "") -> Result:
-        """Commits what `decide` returns for the newest snapshot. Calls `decide` again after a conflict.
+        """Commits the changes that `decide` returns for the newest snapshot, if there are any.
 
-        Writes nothing if `decide` returns no changes. Raises what `commit` raises.
+        After a conflict it calls `decide` again, up to `MAX_CONFLICTS` times in all. Raises the same errors as `commit`.
         """
         conflicts = 0
         while True:

@@ -55,7 +55,9 @@ class Watch:
         self._closed = False
 
     def publish(self, snapshot: Snapshot, changes: Sequence[ObjectChange] | None) -> None:
-        """Adds changes. The store calls this on any thread. None means that the whole state was replaced."""
+        """Queues the changes for the reader, and wakes it. The store may call this on any thread.
+
+        `changes` is None if the store's whole state was replaced."""
         with self._lock:
             self._snapshot = snapshot
             if changes is None:

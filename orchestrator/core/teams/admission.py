@@ -38,7 +38,7 @@ _KINDS_WITH_CHECKED_SPECS: Collection[Kind[Any]] = (
 
 
 def team_specs(snapshot: Snapshot, names: Collection[str]) -> list[TeamSpec]:
-    """The specs of the named teams. Raises PermissionDenied if there is none."""
+    """The specs of the named teams. Raises PermissionDenied if none of these teams exists."""
     if found := snapshot.teams.specs_of_teams(names):
         return found
     raise PermissionDenied(
@@ -131,9 +131,10 @@ def stack_obstacles(
     specs: Iterable[tuple[Kind[Any], Any]],
     built: Iterable[str] = (),
 ) -> tuple[TeamSpec, list[Obstacle]]:
-    """The team that deploys the stack, and all reasons why it may not deploy these specs.
+    """Returns the team that would deploy the stack `name`, and all reasons why that team may not deploy these specs.
 
-    `built` are the names of the images that the deployment builds."""
+    The team is the stack's owner if that is one of `teams`. Otherwise it is the first of `teams`, and the stack's name is
+    the first obstacle. `built` are the names of the images that the deployment builds."""
     owner = snapshot.teams.owner_of(name)
     is_own = owner is not None and owner.spec.name in teams
     team = owner.spec if owner is not None and is_own else team_specs(snapshot, teams)[0]
@@ -156,7 +157,7 @@ def check_may_enter_task(snapshot: Snapshot, teams: Collection[str], task: types
 
 
 def check_release_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: ReleasePolicy) -> None:
-    """Raises PermissionDenied if a release check would run in a service that the team may not enter.
+    """Raises PermissionDenied if a release check names an existing service in which the team may not run `exec`.
 
     A *release check* is a command that tests a new version of a stack in a clone, so it needs the rights of `exec`. The
     stack stores it, so it may also run later, when an administrator deploys."""

@@ -2,8 +2,9 @@
 
 A *rehearsal* tries a release on a clone of the stack. A *release check* is a command that tests that clone.
 
-An administrator's check has an `author` without limits. A check that has no `author` at all is from an earlier version.
-Any user who may deploy its stack could have stored it, so it gets the fewest rights that one of them has.
+An administrator's check has an empty `author`, and is not limited. A check without the field `author` was stored by an
+earlier version of the orchestrator, perhaps for the least privileged user who may deploy the stack. So it gets the rights of
+the stack's team, or those of a Git push if the stack has no team and is deployed from Git.
 """
 
 from swarm.basics.errors import PermissionDenied
@@ -33,8 +34,8 @@ def check_author_may_run_job(snapshot: Snapshot, rehearsal: Release, check: Rele
         elif author.is_push:
             check_pushed_settings(Source(spec=SourceSpec(name=rehearsal.stack, allowed=source.allowed)), [job.task])
     except PermissionDenied as error:
-        whose = f"team {author.team}" if author.team else "a push"
+        whose = f"team {author.team}" if author.team else "a Git push"
         raise PermissionDenied(
-            f"the check of {check.service} has only the rights of {whose}, {why}: {error}; "
+            f"the release check of service {check.service} has only the rights of {whose}, {why}: {error}; "
             "or replace the stored check, by deploying files with an `x-release` of your own"
         ) from error

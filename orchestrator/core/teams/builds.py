@@ -47,9 +47,9 @@ def check_and_limit_request(snapshot: Snapshot, teams: Collection[str], node: No
 
 
 def _image_rights_of_teams(snapshot: Snapshot, teams: Collection[str]) -> ImageRights:
-    """The image rights of these teams, with which a node decides about its stored images and layers.
+    """The image names that these teams may use. A node checks access to its stored images and layers against them.
 
-    Raises PermissionDenied."""
+    Raises PermissionDenied if none of the teams exists."""
     return image_rights(snapshot, team_specs(snapshot, teams), digests=())
 
 
@@ -81,8 +81,8 @@ def allowed_build_nodes(snapshot: Snapshot, caller: Peer) -> list[Node]:
 def check_may_use_image(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
     """Raises PermissionDenied unless the teams may use the image with this name or id.
 
-    An image that was just built or uploaded has only an id. The node that stores it checks that one, because it knows
-    who sent it."""
+    An image that was just built or uploaded has only an id, and passes this check. The node that stores such an image
+    checks access to it, because that node knows who sent it."""
     if is_bare_id(digits := reference.removeprefix("sha256:")):
         check_digest(image_rights(snapshot, teams, [f"sha256:{digits}"]), f"sha256:{digits}")
     else:
@@ -106,9 +106,10 @@ def _check_name_has_no_digest(reference: str) -> None:
 def _teams_that_must_allow_build(
     snapshot: Snapshot, teams: Sequence[TeamSpec], options: BuildOptions
 ) -> Sequence[TeamSpec]:
-    """The teams that must allow a build: the owner of its tags, or else all teams of the caller.
+    """The teams whose rules apply to a build: the team that owns its tags, or all of `teams` if it has no tags.
 
-    A build has no tags if it makes one platform of a multi-platform image."""
+    A build has no tags if it makes one platform of a multi-platform image. Raises PermissionDenied unless one of `teams`
+    owns all the tags."""
     for tag in options.tags:
         teams = [image_owner(snapshot, teams, tag)]
     return teams

@@ -60,7 +60,9 @@ def image_name_obstacles(snapshot: Snapshot, team: TeamSpec, reference: str) -> 
 
 
 def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collection[str] | None = None) -> ImageRights:
-    """The image names and digests that `teams` may use together. If `digests` is given, the result covers no other digests."""
+    """The image names and digests that a member of all these teams may use.
+
+    If `digests` is given, the result is valid only for those digests: it forbids no others."""
     registry, names = default_registry(snapshot), default_image_access(snapshot)
     opened = {
         name for team in teams for name in (*allowed_image_prefixes(team.allowed), *_own_name_prefixes(team, registry))
@@ -116,11 +118,11 @@ def built_image_prefixes(snapshot: Snapshot) -> set[str]:
 def _closed_built_repositories(
     snapshot: Snapshot, teams: Sequence[TeamSpec], built: set[str], otherwise: ImageRights
 ) -> tuple[Collection[str], Collection[str]]:
-    """Returns two sets of the image repositories in `built`, which are those that deployments have built.
+    """Returns two subsets of `built`, the repositories of the images that deployments have built.
 
-    The first has those whose builds the teams may not use, because they have neither made nor run them. The second has
-    those among them from which the teams already run a registry's image. The teams may still use these names, but not
-    the digests that were built."""
+    The first has the repositories whose built images the teams may not use, because they have neither built nor run them.
+    The second is a subset of the first: the repositories from which the teams already run a registry's image, and which the
+    rights `otherwise` allow. The teams may still use the names in the second set, but not the digests that were built."""
     run = {(repository_prefix(snapshot, name), in_swarm) for name, in_swarm in _images_used_by(snapshot, teams)}
     own = {normal_prefix(name) for stack in _stacks_of(snapshot, teams) for name in stack.built}
     closed = built - own - {name for name, in_swarm in run if in_swarm}
@@ -162,15 +164,17 @@ def joined_team_ids(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> str:
 def _own_name_prefixes(team: TeamSpec, registry: str) -> Iterator[str]:
     """The prefixes of the team's image names, as keys of `ImageRights.names`.
 
-    A team does not own the image that is named by its prefix alone. Otherwise a team `python` would supply the base
-    image of all others."""
+    A team `python` owns `python/app` and `python-app`, but not `python` itself. Otherwise it could replace the base image
+    of other teams."""
     for prefix in prefixes_of(team):
         yield from (repository_of(f"{prefix}{each}x", registry).removesuffix("x") for each in SEPARATORS)
     yield from map(normal_prefix, team.repositories)
 
 
 def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
-    """The names of the swarm's images that begin with the name of a stack that no team owns. Builds get such names."""
+    """The names of the swarm's own images that begin with the name of a stack that no team owns.
+
+    The images that a stack's deployment builds get such names."""
     if (is_of_stack := _STACK_MATCHERS.get(snapshot.services)) is None:
         stacks = {service.spec.labels.get(STACK_LABEL, "") for service in snapshot.services} - {""}
         is_of_stack = _STACK_MATCHERS[snapshot.services] = name_matcher(sorted(stacks))

@@ -37,7 +37,7 @@ from orchestrator.core.teams.images import (
 def image_rights_for_running(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
     """Which images a Git push to this source may run.
 
-    The result can check any image name. It can check a digest only if that is in `digests`; it forbids no other."""
+    The result is valid for all image names, but only for the digests in `digests`: it forbids no other digest."""
     closed = default_image_access(snapshot) | dict.fromkeys(built_image_prefixes(snapshot), False)
     return _image_rights_of_push(
         snapshot, source, closed, _image_repositories_run_by_stack(snapshot, source.name), digests

@@ -1,8 +1,8 @@
-"""Finds what a Git push may use only after an administrator's approval, if no team owns its stack. Pure.
+"""Finds the objects, images, ports and domains for which a Git push needs an administrator's approval. Pure.
 
-Without approval, the push may use unused domains, its stack's own objects, and what its stack uses now. The stack owns an
-object that has the stack's label. It also owns an object without a label if the name begins with `STACK_`, and nothing
-outside the stack uses it.
+This applies only if no team owns the push's stack. Without approval, the push may use unused domains, its stack's own
+objects, and everything that its stack uses already. The stack owns an object that has the stack's label. It also owns an
+object without a label if the name begins with the stack's name and `_`, and nothing outside the stack uses it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -57,7 +57,7 @@ def check_build_network(snapshot: Snapshot, stack: str, network: str) -> None:
 
 
 class _StackRights:
-    """Decides what a push to one stack may use, from what that stack and the rest of the swarm use now."""
+    """Decides which objects, images, ports and domains a push to one stack may use without approval."""
 
     def __init__(self, snapshot: Snapshot, stack: str, pushed: Specs) -> None:
         self._snapshot, self._stack, self._stacks = snapshot, stack, {stack, *stack_names(snapshot)}

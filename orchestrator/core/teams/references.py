@@ -78,7 +78,9 @@ class ReferenceChecker:
 
     def _image_obstacles(self, container: types.ContainerSpec, image: str) -> Iterator[Obstacle]:
         if not container.image and (container.image_digest or container.image_in_swarm):  # no name could be checked
-            yield Obstacle("only administrators may give a digest without an image", "name the image too")
+            yield Obstacle(
+                "only administrators may give an image's digest without its name", "give the image's name too"
+            )
         digests = {container.image_digest, split_reference(image).digest} - {""}
         try:
             check_image(image_rights(self.snapshot, [self.team], digests), image, container.image_digest)
@@ -96,7 +98,8 @@ class ReferenceChecker:
     def _shared_namespace_obstacles(self, name: str, checked: set[str]) -> Iterator[Obstacle]:
         """Yields the obstacles in the networks of the service whose network namespace a sidecar shares.
 
-        The sidecar may join any task of that service. So it also gets networks that an administrator chose."""
+        The sidecar reaches all networks of the task that it joins, including any that an administrator has added. It may
+        join any task of that service, so the specs of older tasks that still run are checked too."""
         if name in checked:
             return
         checked.add(name)
@@ -134,7 +137,7 @@ class ReferenceChecker:
         if team.ports:
             advice = f"publish one of its ports ({', '.join(map(show_ports, team.ports))})"
         else:
-            advice = f"leave it out if only the team's services connect; for HTTP {advice}"
+            advice = f"do not publish it if only the team's services connect to it; for HTTP, {advice}"
         publishers = (each for each in self.snapshot.services if not owns_name(team, each.spec.name))
         is_taken = any(owns_port(other.spec, each) for other in self.snapshot.teams for each in foreign) or any(
             used.protocol == port.protocol and any(each in foreign for each in published_numbers(used))

@@ -94,8 +94,8 @@ _FREE_ULIMITS = {"as", "core", "cpu", "data", "fsize", "nofile", "nproc", "rss",
 def _restricted_capabilities(container: types.ContainerSpec) -> Iterable[str]:
     """The added capabilities that an administrator must allow.
 
-    Default capabilities need no allowance, except for raw sockets. Hardened services drop all capabilities, and add
-    some of the default ones again."""
+    Default capabilities other than NET_RAW need no allowance, because hardened services drop all capabilities and then
+    add some of the default ones again."""
     added = set(map(capability_name, container.capabilities_add)) - (set(DEFAULT_CAPABILITIES) - {RAW_SOCKETS})
     return (name.removeprefix("CAP_") for name in added)
 

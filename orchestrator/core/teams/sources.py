@@ -1,11 +1,12 @@
 """Decides the rights of a deployment from Git.
 
 A *source* is the Git repository that a stack follows. A deployment of it calls the API with its own certificate. The
-deployment has the rights of the stack's team, but only for that stack, and only while it builds.
+deployment has the rights of the stack's team, but only for that stack, and only while its state is BUILDING.
 
 If no team owns the stack, the deployment calls as an administrator, but may use only the settings that a team may. So
-the right to push to the repository does not give root on the hosts. `pushes` and `push_images` keep it from the objects
-and images of other owners. `authorization._SOURCES_MAY` lists the calls that any deployment from Git may make.
+the right to push to the repository does not give root on the hosts. `pushes` and `push_images` stop such a deployment from
+using the objects and images of other owners. `authorization._SOURCES_MAY` lists the calls that any deployment from Git may
+make.
 """
 
 from collections.abc import Iterable
@@ -46,12 +47,12 @@ def owning_team_id(snapshot: Snapshot, stack: str) -> str:
 def team_of_source(snapshot: Snapshot, source: Source) -> TeamSpec | None:
     """The team with whose rights the source deploys, or None for an administrator's source.
 
-    Raises FailedPrecondition if the stack has another owner now. Otherwise, removing a team would give the pushes of its
-    members an administrator's rights."""
+    Raises FailedPrecondition if the stack's team is no longer the one that is stored in the source. Without that check,
+    removing a team would give its members' pushes an administrator's rights."""
     name = source.spec.name
     if owning_team_id(snapshot, name) != source.team_id:
         raise FailedPrecondition(
-            f"the stack's team has changed, so it is no longer deployed from Git; run `swarmctl source rm {name}`, "
+            f"the stack's team has changed, so the stack is no longer deployed from Git; run `swarmctl source rm {name}`, "
             "and then follow its repository again"
         )
     team = snapshot.teams.get(source.team_id)
@@ -59,7 +60,10 @@ def team_of_source(snapshot: Snapshot, source: Source) -> TeamSpec | None:
 
 
 def source_deployed_by(snapshot: Snapshot, peer: Peer) -> Source:
-    """The Git source whose running deployment the peer carries out. Raises Unauthenticated, FailedPrecondition."""
+    """The Git source whose running deployment is the caller `peer`.
+
+    Raises Unauthenticated if the deployment has ended or the source is paused, and FailedPrecondition if an earlier
+    deployment of the same files was rolled back."""
     for source in snapshot.table(kinds.SOURCE):
         newest = next(iter(source.status.deployments), SourceDeployment())
         if newest.id == peer.session and newest.state == SourceDeployment.BUILDING and not source.spec.paused:

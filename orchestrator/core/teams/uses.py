@@ -1,7 +1,7 @@
-"""Lists what a spec names outside itself: objects, services, images, ports and domains. Pure.
+"""Lists the objects, services, images, ports and domains that a spec refers to. Each reference is a `Use`. Pure.
 
-`references` checks these uses for a team, and `pushes` for a Git push to a stack that no team owns. So a new kind of
-reference goes here.
+The module `references` checks these uses for a team, and the module `pushes` checks them for a Git push to a stack that no
+team owns. Add a new kind of reference here, so that both check it.
 """
 
 from collections.abc import Iterator, Mapping

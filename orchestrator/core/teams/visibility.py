@@ -81,7 +81,9 @@ def visible_routed_services(snapshot: Snapshot, caller: Peer) -> Sequence[Servic
 
 
 def visible_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) -> Sequence[str] | None:
-    """The ids of those requested services that the caller sees, or None if there are none. Empty `ids` request all."""
+    """Filters `ids` down to the services that a team member may see, or returns None if that leaves none.
+
+    Empty `ids` mean all services. For a caller who is not a team member, `ids` is returned unchanged."""
     if not is_team_member(caller):
         return ids
     services = visible_snapshot(snapshot, caller).services
@@ -91,7 +93,7 @@ def visible_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) ->
 def hide_private_fields(objects: Iterable[Cluster | Node], caller: Peer) -> None:
     """Clears all but the public fields of the objects if the caller is a team member.
 
-    Most fields name the volumes, containers or certificates of others."""
+    Most of the cleared fields would reveal the volumes, containers or certificates of other owners."""
     if not is_team_member(caller):
         return
     for obj in objects:

@@ -4,9 +4,9 @@ The rule: a task starts without its earlier data only if a user has asked for ex
 where the data of a slot is. `core.controllers.volumes` carries out the moves.
 
 *Contents* are one set of a volume's files: a node's own volume, a copy on another node, or a backup. Three records say
-where data is. A node's report, with `Node.given`, says which contents it has and whether to trust it. `Volume.home`
+where data is. A node's report lists its contents, and `Node.given` says whether to trust that report. `Volume.home`
 names the volume's *primary node*, the only one on which its tasks run. A slot's tasks show where its other volumes and
-directories are, and `Service.slot_data` stores only what no task can show.
+directories are, and `Service.slot_data` stores only the locations that cannot be derived from tasks.
 
     where data is
         locations                       the one answer for a slot, from all of the following

@@ -26,7 +26,10 @@ from orchestrator.core.volumes.waits import status_for_conflict, status_for_slot
 
 
 def why_node_lacks_task_data(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
-    """The status of a task that would find no data, outdated data or another replica's on this node. None if it may start."""
+    """Returns the status with which the task waits if it may not use its volumes on `node`. None if it may start there.
+
+    It waits if it would find no data, outdated data or another replica's data. In a restored swarm that is on standby, it
+    also waits if it would write to a file server."""
     if is_on_standby(snapshot.cluster) and (target := _target_on_file_server(snapshot, spec)):
         return Waiting(f"the original swarm may still use the file server mounted at {target}, and {ON_STANDBY}")
     directories = list(directories_pinning_task(snapshot, task))
@@ -60,8 +63,8 @@ def _other_node_with_slot_files(
 ) -> str:
     """The id of another node that has the slot's files of the volume `source`. Empty if the task may start on `node`.
 
-    `known_id` is the node where the slot last had them. `is_new` is true if the slot has not used the volume yet, and
-    either is the service's only slot or has a host directory on `node`."""
+    `known_id` is the node where the slot last had these files. `is_new` is true if the slot has not used the volume yet,
+    and either is the only slot of its service that uses the volume, or has a host directory on `node`."""
     found = known_contents(snapshot, in_slot(source, task.service_name, task.slot))
     own = contents_on_node(found, node.id, own=True)
     if own is not None and not own.is_empty and (is_new or own.is_standalone):

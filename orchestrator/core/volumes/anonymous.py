@@ -4,10 +4,10 @@ Each task's status names all anonymous volumes of its slot. So the *holder*, the
 last, tells which they are. They are on its node, unless they were moved since. A slot that starts elsewhere gets
 volumes with other names, and the old ones stay.
 
-The next task inherits all these volumes, with two exceptions, neither of which applies to a database. A new image does not
-inherit a volume that tasks wrote only while they started. *Interchangeable* replicas, which have no identity of their own,
-inherit nothing and start empty. A volume that no task inherits is *set aside* (`discarding`): it stays unused for a while,
-so that a rollback can restore it.
+The next task inherits all these volumes, with two exceptions, neither of which applies to a database. A task with a new image
+does not inherit a volume that tasks wrote only while they started. *Interchangeable* replicas, which have no identity of their
+own, start empty, unless the volume has `WRITES_UNSPECIFIED` (see `_is_always_inherited`). A volume that no task inherits is
+*set aside* (`discarding`): it stays unused for a while, so that a rollback can restore it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -79,7 +79,9 @@ def task_holding_data(tasks: Sequence[Task]) -> Task | None:
 
 
 def may_have_written_to_volumes(task: Task) -> bool:
-    """Whether the task may have written to its volumes. A task may write, and be stopped before it is healthy."""
+    """Whether the task has run, or has put data into an anonymous volume that it did not inherit.
+
+    The second case is a task that wrote while it started, and was stopped before it became healthy."""
     return has_run(task) or bool(
         {each.name for each in anonymous_volumes_with_data(task)} - {each.name for each in task.inherited}
     )
@@ -98,7 +100,10 @@ def is_database_task(service: Service, task: Task) -> bool:
 
 
 def _is_always_inherited(service: Service, task: Task, volume: AnonymousVolume) -> bool:
-    """Whether the slot's next task inherits the volume whatever its image: it holds real data, or belongs to a database."""
+    """Whether the slot's next task inherits the volume even if it has a new image or is interchangeable.
+
+    This holds for a database's volume, and for a volume with `WRITES_UNSPECIFIED`: a task that was not interchangeable
+    wrote to it after it was ready, or the node cannot tell when it was written."""
     return volume.writes == AnonymousVolume.WRITES_UNSPECIFIED or is_database_task(service, task)
 
 
@@ -152,7 +157,9 @@ def mark_interchangeable_tasks(snapshot: Snapshot, service: Service, wanted: Seq
 
 
 def mark_abandoned_successors(tasks: Sequence[Task]) -> Iterator[Change]:
-    """Marks the new tasks that were stopped before they replaced the old one, so that no task inherits their files."""
+    """Sets `passed_over` on a slot's new tasks that were stopped before they replaced the old task.
+
+    No task inherits the files of a task with this flag."""
     holder = task_holding_data(tasks) if len(tasks) > 1 else None
     if holder and is_wanted(holder) and (holder.status.anonymous_volumes or holder.status.changed_directories):
         for task in tasks[tasks.index(holder) + 1 :]:
@@ -263,8 +270,8 @@ def _volumes_restored_by_rollback(
 def volume_names_not_inherited(snapshot: Snapshot, service: Service) -> Iterator[str]:
     """The names of the anonymous volumes that the service's next tasks are not meant to inherit.
 
-    The tasks that use these volumes may still run. A volume that a task missed only because its node was down is not
-    listed."""
+    The tasks that use these volumes may still run. A volume is not listed merely because its node was down when the slot's
+    next task started."""
     for key, tasks in snapshot.tasks.slots(service.id):
         named: dict[str, bool] = {}
         for task in tasks:
@@ -316,7 +323,9 @@ def _is_mounted_by_name(snapshot: Snapshot, name: str) -> bool:
 
 
 def has_anonymous_data(snapshot: Snapshot, service: Service) -> bool:
-    """Whether nodes report anonymous volumes of the service or its sidecars. A quick test before a look at all slots."""
+    """Whether any node reports an anonymous volume of the service, of a sidecar, or of a removed service that they re-create.
+
+    This is fast, so callers check it before they go through all slots."""
     owners = (
         id_ for each in (service, *sidecars_of(snapshot, service.id)) for id_ in (each.id, each.predecessor_id) if id_
     )
@@ -326,7 +335,8 @@ def has_anonymous_data(snapshot: Snapshot, service: Service) -> bool:
 def path_with_inherited_data(snapshot: Snapshot, service: Service) -> str:
     """The container path of an anonymous volume with data that the next task of the service or a sidecar inherits.
 
-    Empty if there is none. Earlier tasks are examined too, because a program may write only when it stops."""
+    Empty if there is none. A path at which only an earlier task of the slot wrote data is returned too, because a program
+    may write only when it stops."""
     for one in (service, *sidecars_of(snapshot, service.id)):
         if snapshot.nodes.with_anonymous_volumes(one.id) and keeps_anonymous_volumes(one.spec):
             slots = [(task_holding_data(tasks) or Task(), tasks) for _, tasks in snapshot.tasks.slots(one.id)]

@@ -1,4 +1,4 @@
-"""The status of a task whose old task may still write to an anonymous volume."""
+"""Says why a new task waits while the task that it replaces may still write to an anonymous volume that it inherits."""
 
 from swarm.v1.types_pb2 import (
     NODE_STATE_READY,

@@ -1,9 +1,9 @@
 """Finds the *companions* of a service: those that share local volumes with it, directly or through other services.
 
-Each node has its own volumes, so these services see the same files only if they run on one node. The first task chooses
-a node that the constraints of all allow, and the others follow it.
+Each node has its own volumes, so these services see the same files only if they run on one node. The first task gets
+a node that meets the constraints of all these services, and the other tasks are placed there too.
 
-The replicas of an application are linked to each other in the same way (`replicas`).
+The replicas of one service may have to share a node for the same reason; the module `replicas` decides that.
 
 A shared volume is a *link* between services. Some links only make a node preferable, and do not extend to further services:
 caches (volumes whose tasks may start empty), and the volumes of global services, of services that ask to spread, and of
@@ -83,7 +83,9 @@ class Companions(NamedTuple):
         return 4 * (not self.linked.includes_node(found)) + 2 * (not self.direct.includes_node(found)) + (not suits_all)
 
     def failover_penalty(self, found: NodeTally) -> int:
-        """Rates a node for a task: 0 if it has the stack's other volumes with copies, so that all can fail over together."""
+        """Rates a node for a task; lower is better. 0 if the stack's other volumes that have copies are in use there.
+
+        Volumes on one node can fail over together."""
         if not self.copied.ids:
             return 0
         suits_all = all(constraint.allows(found.node) for constraint in self.copied_constraints)
@@ -135,7 +137,9 @@ class _ServiceFacts:
 
     @property
     def is_cluster_member(self) -> bool:
-        """Whether the service belongs to a cluster such as etcd: it has `swarm.quorum`, or a swarm upgrade recorded that."""
+        """Whether the service belongs to a cluster such as etcd: it has the label `swarm.quorum`.
+
+        Also true if an upgrade of the swarm recorded the service as a member of such a cluster."""
         return bool(quorum_of(self.service.spec) or role_recorded_by_upgrade(self.snapshot, self.service).cluster)
 
     @cached_property
@@ -156,7 +160,7 @@ class _ServiceFacts:
 class _SharingGroup:
     """A set of services and the volumes that they share.
 
-    Totals are cached, because each service asks where the others run."""
+    The group's tasks, constraints and primary nodes are cached, because they are read once for each of its services."""
 
     def __init__(self, services: Mapping[str, _ServiceFacts], volumes: set[str]) -> None:
         self.services, self.volumes = services, volumes
@@ -218,7 +222,7 @@ class _SharingGroup:
 
     @cached_property
     def _started_tasks(self) -> list[Task]:
-        """The tasks that have run, the one that started last first."""
+        """The tasks that run or have run, sorted by their start time, the latest first."""
         ran = (
             task
             for tasks in self._tasks_by_revision.values()
@@ -294,7 +298,7 @@ class _MountIndex:
     def other_services_with_copies(
         self, stack: str, linked: _SharingGroup
     ) -> tuple[ServicePlacement, frozenset[Constraint]]:
-        """The stack's services outside `linked` whose volumes have copies, and their constraints."""
+        """Where the stack's services whose volumes have copies run, and their constraints. Leaves out those in `linked`."""
         if (stack, linked) not in self._beside:
             copied, own = self._group_with_copies(stack), linked.services
             others = copied.find_placement(own, linked.volumes)._replace(last_node=copied.first_primary_node_id(own))
@@ -351,7 +355,9 @@ def groups_sharing_volumes(snapshot: Snapshot, services: Iterable[Service]) -> I
 
 
 def _services_to_be_created(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
-    """Stand-ins for the services that deployments are about to create. A large one takes several transactions."""
+    """Placeholders for the services that pending deployments of `stacks` have not created yet.
+
+    A large deployment creates its services in several transactions."""
     for release in (each for stack in stacks for each in snapshot.releases.named(stack)):
         if release.state != RELEASE_STATE_PENDING:
             continue

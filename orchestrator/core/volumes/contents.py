@@ -5,12 +5,12 @@ copies or backs up contents while newer or diverged ones are known (`versions`).
 learn of contents from the nodes' reports, also those of nodes that are down, and from the latest backup.
 
 A conflict stops running tasks, because each further write would have to be merged by hand. The managers never switch to
-the newer contents: a node only reports them, and the operator may have restored the old state on purpose. A backup
-alone only keeps new tasks from starting, because another swarm may have written it.
+the newer contents: a node only reports them, and the operator may have restored the old state on purpose. If only a
+backup is newer, running tasks continue and new ones wait, because another swarm may have written that backup.
 
-Any node can report anything. So if a node to which the managers assigned the volume has data, they ignore the reports
+A node's report may be false. So if a node to which the managers assigned the volume has data, they ignore the reports
 of unassigned nodes (`untrusted_node_ids`). Otherwise they trust all reports: a standalone container may have filled the
-volume, and a task must not start empty then.
+volume, and a task must not start with an empty volume then.
 
 A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
@@ -225,9 +225,9 @@ def sort_newest_first(found: Sequence[VolumeContents]) -> list[VolumeContents]:
 
 
 def terms_of(found: Sequence[VolumeContents]) -> list[Term]:
-    """The `Term` of each of these contents, and that of the contents that replaced it.
+    """The `Term` of each volume, copy or backup in `found`, and the `Term` of its successor, which replaced it.
 
-    A term identifies one decision, such as a failover, about which files are the volume. The caller marks these terms
+    A term identifies one decision, such as a failover, about which files tasks use. The caller marks these terms
     as superseded when it chooses other files."""
     return [term for each in found for term in (each.contents.version.term, each.contents.successor.term)]
 
@@ -251,7 +251,10 @@ class ContentsConflict:
 
     @property
     def stops_tasks(self) -> bool:
-        """Whether running tasks must stop. A newer backup alone, or a late report, only keeps new tasks from starting."""
+        """Whether running tasks must stop.
+
+        False if the only newer contents are a backup, or copies that may look newer because this node reports late. Such a
+        conflict only keeps new tasks from starting."""
         on_nodes = (each for each in self.rivals if each.node is not None)
         return versions.is_left_behind(self.ours) or not all(map(self._may_be_copy_of_ours, on_nodes))
 
@@ -266,8 +269,8 @@ class ContentsConflict:
         if not self.rivals:
             successor = self.ours.successor
             since = show_time(seconds_of(successor.since), "")
-            taken = f"{successor.node_name} became its primary node at {since}"
-            return f"on {self.node_name} is outdated: {taken}, so bring that node back if you can"
+            taken = f"{successor.node_name} became its primary node at {since} and may have newer data"
+            return f"on {self.node_name} is outdated: {taken}, so bring {successor.node_name} back if you can"
         others = " and ".join(f"{each} ({versions.compare(self.ours, each.contents).value})" for each in self.rivals)
         return f"on {self.node_name} lacks writes of {others}"
 

@@ -1,9 +1,9 @@
 """Chooses the nodes that hold the copies of a volume.
 
-A copy should survive the failure that takes its volume's primary node down. So the nodes differ in their label `zone`
-if possible. They should also be able to run the tasks that use the volume. The volumes of a *copy set*, which are
-copied at one moment and fail over together, get their copies on the same nodes. A node keeps its copy until enough
-others have complete ones.
+A copy should survive the failure that takes its volume's primary node down. So the primary node and the nodes with
+copies have different values of the label `zone` if possible. The nodes with copies should also be able to run the tasks that
+use the volume. The volumes of a *copy set*, which are copied at one moment and fail over together, get their copies on the
+same nodes. When a copy moves, the old node keeps it until enough other nodes have complete copies.
 
 A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
@@ -38,8 +38,8 @@ class ChosenCopyNodes(NamedTuple):
 class RequirementsCache:
     """Caches what the tasks of each volume require of a node. Keep it for one round of the control loop.
 
-    Each volume asks about all the others that fail over with it, and there may be a thousand. So each is read once, and
-    later questions use only its id."""
+    Choosing nodes for one volume needs the requirements of all volumes in its copy set, and there may be a thousand. So
+    they are computed once, and then looked up by id."""
 
     def __init__(self) -> None:
         self._of_service: dict[str, NodeRequirements] = {}  # by id
@@ -166,8 +166,8 @@ class _CopyNodeChooser:
     def _should_copy_go_to_another_node(self, node: Node) -> bool:
         """Whether another node should get this node's copy.
 
-        It should if only the other node can run the volume's tasks, or only it has the volumes that fail over with this
-        one."""
+        It should if only the other node can run the volume's tasks, or if only the other node has a copy of the copy
+        set's leading volume (`copy_nodes_of_leading_volume`) and can run the tasks too."""
         if self._is_unable_to_run_tasks(node):
             return any(meets_task_requirements(other, self._demands) for other in self._ranked_new_nodes())
         if self._followed and node.id not in self._followed:

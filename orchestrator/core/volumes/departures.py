@@ -1,8 +1,8 @@
 """Says for each volume with files on a node whether a drain moves it, or why it stays.
 
 The search starts from the volumes that the node reports, so it also finds those that nothing uses. The answer does not
-depend on whether the node is drained, or up. Left out are volumes without files, volumes with options or a plugin, and
-caches, whose tasks may start empty.
+depend on the node's availability or state. Left out are volumes without files, volumes with driver options or a plugin, and
+caches (volumes that may be replaced with empty ones).
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -124,7 +124,9 @@ def moving_volume(snapshot: Snapshot, name: str, node: Node) -> Volume | None:
 
 
 def volume_names_on(snapshot: Snapshot, users: VolumeSlotIndex, node: Node) -> list[str]:
-    """The names of the node's volumes. They include those of its tasks, as its report may be late or truncated."""
+    """The names of the node's volumes. Anonymous volumes that are no longer needed are left out.
+
+    The volumes of the node's tasks are included even if it does not report them, as its report may be late or truncated."""
     names = {used.name for used in node.description.used_volumes}
     names.update(volume.spec.name for volume in snapshot.volumes.with_primary_node(node.id))
     for owner in {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}:

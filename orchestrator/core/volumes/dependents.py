@@ -1,8 +1,8 @@
 """Finds the services whose data may be lost if another service starts empty.
 
 A database's replica copies the state of the server that it follows, even an empty one. Nobody declares that relation,
-but the replica's settings must name the server. This is only a guess, so it adds a sentence to advice, and decides
-nothing.
+but the replica's settings must name the server. Such a mention does not prove the relation, so it only leads to a warning
+in the advice for users.
 """
 
 import re
@@ -42,7 +42,7 @@ def describe_dependents_at_risk(snapshot: Snapshot, emptied: Iterable[Service]) 
     verb, their, they = ("names", "its", "it") if len(found) == 1 else ("name", "their", "they")
     return (
         f"{', '.join(sorted(found))} {verb} {subject} in {their} settings, "
-        f"so if {subject} starts empty, {they} may be emptied too. "
+        f"so if {subject} starts empty, {they} may replicate that and lose {their} own data. "
     )
 
 
@@ -82,7 +82,7 @@ def _host_names_and_addresses_of(snapshot: Snapshot, service: Service) -> set[st
 def _may_reach(snapshot: Snapshot, client: Service, server: Service) -> bool:
     """Whether the two services share their stack or a network. This matters because many stacks have a service `db`.
 
-    False for services of different teams, because the user may not be allowed to know them."""
+    False for services of different teams, because a warning must not reveal another team's services to the user."""
     one, other = client.spec, server.spec
     if snapshot.teams.owner_of(one.name) != snapshot.teams.owner_of(other.name):
         return False

@@ -1,13 +1,13 @@
 """Decides which unused anonymous volumes the nodes keep for a while, and which they remove at once.
 
 A volume in `Node.set_aside` stays for a while, so that a rollback can restore it. A volume in `Node.discarded` is
-removed at once. These are the volumes of services with `swarm.fresh=true`, and those beyond what a rollback needs
+removed at once. That list has the volumes of services with the label `swarm.fresh=true`, and those that no rollback needs
 (`surplus_rollback_volumes`). If another service mounts a volume by its name, that volume stays for good, like any named
 one.
 
-The volumes of a service are given up only if the managers have seen its removal. A service that is merely unknown may
-be newer than the backup from which the swarm was restored, or belong to another swarm. Each node has its own list of
-the removed services, because it may return late.
+The volumes of a service that no longer exists are deleted only if the managers have seen its removal. A service that is
+merely unknown may be newer than the backup from which the swarm was restored, or belong to another swarm. Each node has its
+own list of the removed services, because a node that is down may return long after the removal.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -28,7 +28,8 @@ MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; t
 def discard_anonymous_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
     """Updates each node's lists of anonymous volumes to delete now or later, and removes their `Volume` objects.
 
-    Call this before a removed service or an old task is deleted from the store, because they show whose the volumes are."""
+    Call this before a removed service or an old task is deleted from the store, because those records show which service
+    owns each volume."""
     removing = sorted(service.id for service in snapshot.services.being_removed())
     removed = _removing_service_ids_by_node(snapshot, removing)
     if not (removed or removing):

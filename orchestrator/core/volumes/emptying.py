@@ -1,6 +1,7 @@
 """Says whether a change would give a service an empty volume in the place of its files. That is usually a typing error. Pure.
 
-A node's report never calls a volume empty while a task uses it. So the API asks the nodes, and passes their answers as `empty`.
+A node's report never calls a volume empty while a task uses it. So the API has the nodes look for files, and passes the
+volumes in which they found none as the argument `empty`.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -65,7 +66,7 @@ def mounts_dropped_by_change(
 ) -> list[LeftMount]:
     """The mounts whose data is no longer used if `wanted` replaces the stored specs `current`.
 
-    The result includes the anonymous volumes that the nodes have reported."""
+    The mounts of anonymous volumes that the nodes have reported are checked too."""
     seen = {}
     for service in (each for spec in current for each in snapshot.services.named(spec.name)):
         written = {

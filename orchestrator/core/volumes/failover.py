@@ -2,10 +2,10 @@
 
 The newest copy is promoted if the operator requests it (`promoted_node_id`), or after the volume's failover time.
 Removing the node does not promote a copy any sooner. With a failover time, the old primary may still run tasks with the
-volume, so its *lease*, the managers' permission to run them, must expire first. So `leaving_since` is committed as soon
-as the node is down: from then on no manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly
-expired. Until then the managers do not tell the tasks to stop. If the node returns first, `leaving_since` is withdrawn,
-and they continue.
+volume, so its *lease*, the managers' permission to run them, must expire first. So the managers record the time in
+`Volume.home.leaving_since` as soon as the node is down: from then on no manager renews the lease. `TAKEOVER_DELAY` seconds
+later the lease has certainly expired. Until then the managers do not tell the tasks to stop. If the node returns first,
+`leaving_since` is cleared, and the tasks continue.
 
 If a checksum comparison has found wrong files in a copy, another copy that is almost as new is preferred. A primary node
 whose disk or network tunnels do not work is *unfit*. It may still stop its tasks and send its last writes. Then the copy
@@ -108,7 +108,9 @@ def _cancel_move_and_keep_target_as_copy(volume: Volume) -> None:
 
 
 def _may_hold_lease(node: Node | None, volume: Volume) -> bool:
-    """Whether the lost primary node uses the volume under a lease. A removed node may, if the volume has `failover`."""
+    """Whether the lost primary node reported that it uses the volume under a lease.
+
+    A removed node (None) has no report, so it is assumed to hold a lease if the volume has a failover time."""
     return volume.spec.copies.HasField("failover") if node is None else volume_report_of(node, volume).leased
 
 
@@ -138,7 +140,7 @@ def _is_superseded_by_failover(candidate: VolumeContents, volume: Volume) -> boo
 
 
 def _contents_of_rejoined_host(volume: Volume, found: Sequence[VolumeContents]) -> VolumeContents | None:
-    """The volume's current contents on the host of its removed primary node, if that host has joined again. Or None."""
+    """The up-to-date volume on the host of the removed primary node, if that host has joined the swarm again. Or None."""
     for each in found:
         is_that_host = each.node is not None and each.node.description.hostname == volume.home.removed.hostname
         is_its_volume = each.contents.version.term == volume.home.removed.contents.version.term

@@ -1,8 +1,8 @@
 """Finds the images that a node fetches in advance, because it has a copy of a volume with `failover`. Pure.
 
 The node needs the images of each service that uses the volume, and of the other services of its *pod*, which is a
-service with its sidecars. The node gets nothing of a service whose constraints or platform exclude it, because the
-images and their logins may be secret.
+service with its sidecars. If a service's constraints or platform exclude the node, the node does not get its images,
+because the images and their registry credentials may be confidential.
 """
 
 from collections.abc import Iterator, Sequence, Set

@@ -6,8 +6,8 @@ A node is given a volume when it gets a task that mounts it, when it is chosen t
 and when a user restores the volume there. The volume stays in the list after that, because its files stay too. It leaves
 the list when the node stops reporting it.
 
-The managers cannot know the past of a node that joins, or that returns after the upgrade or after a restore of the
-swarm. So they add every volume in its first report to the list.
+The managers cannot know which volumes a node got earlier if it has just joined, if it returns after a restore of the swarm,
+or if it has no list yet after an upgrade. So they add every volume in its first report to the list.
 """
 
 from collections import defaultdict
@@ -67,9 +67,9 @@ def record_given_volumes(snapshot: Snapshot, node_id: str, names: Collection[str
 
 
 def record_volumes_of_removed_tasks(before: Snapshot, after: Snapshot, changes: Iterable[Change]) -> list[Change]:
-    """Adds the volumes of the tasks that `changes` remove to `Node.given`.
+    """For each task that has run and that `changes` remove, adds its volumes to its node's `Node.given`.
 
-    The node may report the volume of a short task only after that task is gone."""
+    The node may report the volume of a short-lived task only after that task is gone."""
     by_node: dict[str, list[Task]] = defaultdict(list)
     for change in changes:
         task = before.tasks.get(change.id) if isinstance(change, Remove) and change.kind is kinds.TASK else None

@@ -1,7 +1,7 @@
 """Sorts the volumes of a node into groups that move together or not at all, and says what keeps a volume where it is.
 
-A task needs all its volumes on one node. So two volumes are in one group if a slot uses both, also through further
-volumes. A *namesake* is one of several unrelated volumes that have the same name on different nodes.
+A task needs all its volumes on one node. So two volumes are in one group if a slot uses both, and groups that share
+a volume are merged. A *namesake* is one of several unrelated volumes that have the same name on different nodes.
 
 A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use. A *cache* is a
 volume whose tasks may start empty.
@@ -74,9 +74,9 @@ class MoveGroup:
 
 
 def move_groups_of(snapshot: Snapshot, users: VolumeSlotIndex, node: Node, names: Iterable[str]) -> Iterator[MoveGroup]:
-    """Yields the groups of volumes that must move together, for the node's volumes with these `names`, in their order.
+    """Yields the groups that contain the node's volumes with these `names`, in the order of `names`.
 
-    Caches and volumes with options are in no group."""
+    Caches and volumes with driver options are in no group."""
     seen: set[str] = set()
     for first in names:
         members, linked = [], [first]
@@ -127,7 +127,9 @@ def _volume_with_slots_and_stay_cause(
 def _why_volume_cannot_follow_slot(
     snapshot: Snapshot, users: VolumeSlotIndex, volume: Volume, name: str, node: Node
 ) -> Cause:
-    """Why the volume cannot move with its slot: each node or task has its own, or its files are gone. Otherwise `MOVES`."""
+    """Why the volume cannot move with its slot, or `MOVES` if it can.
+
+    It cannot if each node or task has its own volume, or if the node has lost the volume's files."""
     mounts = users.mounts(name)
     if any(each.is_global for each in mounts):
         return control.STAY_CAUSE_GLOBAL
@@ -143,9 +145,10 @@ def _why_volume_cannot_follow_slot(
 def _why_volume_cannot_move_now(
     snapshot: Snapshot, here: Sequence[VolumeSlot], volume: Volume, name: str, node: Node
 ) -> Cause:
-    """Why the volume cannot move now. `MOVES` if it can.
+    """Why the volume cannot move now, or `MOVES` if it can.
 
-    Its slot may also need a host directory, its files may conflict with others, or a standalone container may use it."""
+    It cannot if one of the slots in `here` also needs a host directory on the node, if the node's files are untrusted or
+    conflict with another version of the volume, or if a standalone container uses the volume."""
     if any(user.is_kept and _has_host_directory_on(snapshot, user, node) for user in here):
         return control.STAY_CAUSE_LINKED
     if _has_untrusted_or_conflicting_files(snapshot, volume, name, node):
@@ -217,7 +220,7 @@ def _has_unrelated_volumes_elsewhere(snapshot: Snapshot, name: str, node: Node) 
 
 
 def _may_namesake_move(declared: Volume, here: Collection[VolumeSlot]) -> bool:
-    """Whether a volume whose name other nodes use too may move: it has no primary node, and at most one slot uses it."""
+    """Whether a namesake may move. It may if it has no primary node, and at most one slot on its node uses it."""
     return not has_primary(declared) and len({user.owner for user in here}) <= 1
 
 

@@ -20,9 +20,9 @@ MAX_LEFT = 1000  # directories in the list; the oldest go first
 
 
 def record_directories_of_removed_services(snapshot: Snapshot, service_ids: Iterable[str]) -> Iterator[Change]:
-    """Updates the list of the host directories of removed services (`Cluster.left_directories`) after these services changed.
+    """Updates `Cluster.left_directories`, the host directories of removed services, after a change to these services.
 
-    Call this before a removed service is deleted from the store, because only it shows where its directories are."""
+    Call this before a removed service is deleted from the store, because afterwards its directories cannot be found."""
     changed = filter(None, map(snapshot.services.get, service_ids))
     if snapshot.cluster is None or not any(
         (each.removing or each.slot_data) and _may_be_pinned_by_directory(each) for each in changed

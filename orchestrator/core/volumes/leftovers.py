@@ -1,6 +1,7 @@
-"""Finds *leftovers*: the old files that a moved volume has left on other nodes. Its primary node has all their writes.
+"""Finds *leftovers*: the old files that a moved volume has left on other nodes.
 
-A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
+A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use. That node has every
+write that a leftover has.
 """
 
 from collections.abc import Iterator

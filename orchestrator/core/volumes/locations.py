@@ -1,6 +1,6 @@
 """Says where the data of a slot is, and whether its next task must wait for that node.
 
-`locate_slot_data` reads all records of data. The first of these that the slot has decides:
+`locate_slot_data` looks for these kinds of data in this order, and the first kind that the slot has decides the node:
 
 1. a volume with a *primary node*, the only node on which its tasks may run (`primary_nodes`)
 2. an anonymous volume, until the wait for its node has ended (`anonymous`)
@@ -25,7 +25,7 @@ from orchestrator.core.volumes.slots import find_slot_node, slot_has_data_on
 
 
 class SharedVolumes(NamedTuple):
-    """The volumes that tasks of other slots use, and the nodes where they do, the best first."""
+    """The nodes on which tasks of other slots use the same volumes as this slot, the preferred node first."""
 
     node_ids: Sequence[str]
 
@@ -44,7 +44,7 @@ class DataLocation(NamedTuple):
 
     @property
     def node_ids(self) -> Sequence[str]:
-        """All nodes that will do, the best first."""
+        """The ids of all nodes on which the task would find its data, the preferred node first."""
         return self.data.node_ids if isinstance(self.data, SharedVolumes) else [self.node_id]
 
 
@@ -59,8 +59,9 @@ def locate_slot_data(
 ) -> DataLocation | None:
     """Where the data of the task's slot is. None if any node will do. `spec` includes the task's sidecars.
 
-    `now` is the wall-clock time; by default no wait has ended. The other arguments are what the scheduler has decided since
-    the snapshot: the volumes that got their first primary node, by id, and the nodes of the tasks that share its volumes."""
+    `now` is the wall-clock time; by default no wait for an anonymous volume has ended. The scheduler passes its decisions
+    since the snapshot in two arguments. `new_primaries` has the volumes that got their first primary node, by id.
+    `shared_on` has the ids of the nodes of the tasks that share this task's volumes."""
     for volume in volumes_with_primary(snapshot, spec, task.service_name, task.slot):
         if (current := new_primaries.get(volume.id, volume)).home.node_id:
             return DataLocation(current.home.node_id, current)
@@ -81,7 +82,9 @@ def locate_awaited_anonymous_volumes(snapshot: Snapshot, task: Task, now: float)
 
 
 def _where_slot_left_files(snapshot: Snapshot, task: Task, spec: TaskSpec) -> DataLocation | None:
-    """The node where the slot has left files, or may have. None if there is none."""
+    """The node where the slot has left files, or else where it ran last. None if neither is known.
+
+    The task waits for that node only if the slot has data in a named volume or a host directory there."""
     last = find_slot_node(snapshot, task, spec) if spec.container.mounts and leaves_files(spec) else None
     if last is not None and slot_has_data_on(snapshot, task, spec, last):
         return DataLocation(last.node_id, last.data)

@@ -1,9 +1,9 @@
 """Finds the volumes of the members of clustered programs, such as etcd.
 
 A member's volume holds its votes and the writes that it has confirmed. With an older copy, the member forgets them, and
-the program may crash or lose confirmed writes. An empty member can even make the others copy its empty state. So a
-member with the label `swarm.quorum` never returns to older files without the others. A service without the label may still
-look like a member, which only adds a warning to advice.
+the program may crash or lose confirmed writes. An empty member can even make the others copy its empty state. So the
+volume of a member with the label `swarm.quorum` is only set back to an older state together with those of the other members.
+If a service without the label looks like a member, the only effect is a warning in the advice that users get.
 """
 
 from collections.abc import Iterator
@@ -76,7 +76,7 @@ def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
 
 
 def cluster_member_writing_to(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
-    """The slot that writes to the volume, if it is a cluster's member that should stay apart from the others."""
+    """The slot that writes to the volume, if it is a cluster's member that should not share a node with other members."""
     for service, slot in _slots_writing_to(snapshot, volume):
         if cluster := role_recorded_by_upgrade(snapshot, service).cluster:
             return MemberSlot(cluster, service.spec.name, slot)

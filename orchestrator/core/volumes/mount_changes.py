@@ -19,17 +19,20 @@ def check_mount_options_match_volume(snapshot: Snapshot, new: ServiceSpec, old: 
         options, declared = mount.volume.spec.options, snapshot.table(kinds.VOLUME).by_name(mount.source)
         if options and declared and options != declared.spec.options and (mount.source, options) not in known:
             raise InvalidArgument(
-                f'volume "{mount.source}" is declared with other options than its mount has; '
-                "leave them out, or choose another name"
+                f'volume "{mount.source}" is declared with other options than the volume-opt values of this mount; '
+                "remove volume-opt from the mount, or choose another volume name"
             )
 
 
 def check_volume_options_kept(old: ServiceSpec, new: ServiceSpec) -> None:
-    """Raises InvalidArgument if a mount loses the options of its volume. Tasks on other nodes would get an empty one."""
+    """Raises InvalidArgument if `new` mounts a volume without the driver options that it has in `old`.
+
+    Nodes that do not have the volume yet would create an empty local one."""
     if name := next(_volumes_losing_options(old, new), ""):
         raise InvalidArgument(
-            f'without its volume-opt, volume "{name}" would keep its options on nodes that have it, and be empty on others; '
-            "repeat its volume-opt, or choose another name"
+            f'the new mount of volume "{name}" has no volume-opt, so the volume would keep its options on nodes that '
+            "already have it, and other nodes would create an empty one; "
+            "add the previous volume-opt values to the mount, or choose another volume name"
         )
 
 
@@ -39,9 +42,15 @@ def mount_change_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
     kept = {mount.source: mount.volume.spec for mount in volume_mounts(new.task)}
     for mount in volume_mounts(old.task):
         if (name := mount.source) in kept and differences(kept[name], mount.volume.spec):
-            yield f"the new options of the volume {name} do not apply on nodes that already have it; choose another name"
+            yield (
+                f"the new options of the volume {name} do not apply on nodes that already have it; "
+                "to use them on all nodes, mount a new volume with another name"
+            )
     for name in _volumes_losing_options(old, new):  # only a rollback gets here
-        yield f"without its volume-opt, the volume {name} keeps its options on nodes that have it, and is empty on others"
+        yield (
+            f"the restored mount of the volume {name} has no volume-opt, so the volume keeps its options on nodes that "
+            "already have it, and other nodes create an empty one"
+        )
 
 
 def _volumes_losing_options(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:

@@ -14,10 +14,10 @@ from orchestrator.core.volumes.primary_nodes import is_primary_lost, services_us
 
 
 def clear_lost_primary_of_cache(snapshot: Snapshot, volume: Volume) -> list[Change]:
-    """The change that clears the lost primary node of a cache volume, so that its tasks start empty. Empty for others.
+    """The change that clears the lost primary node of a cache volume, so that its tasks start empty. Otherwise no change.
 
-    This waits until a task has run with the volume. Before that, the service might be a database that only its open port
-    would reveal."""
+    There is no change until a task of the volume's services has run. A database's volume is never a cache, and some
+    databases are recognized only by the port that a running task opens."""
     if not volume.home.node_id or volume.HasField("namesake") or not is_primary_lost(snapshot, volume):
         return []
     released = copy_of(volume)

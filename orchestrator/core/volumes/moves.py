@@ -68,9 +68,9 @@ def cancel_group_moves(snapshot: Snapshot, group: MoveGroup) -> Iterator[Change]
 
 
 def finish_namesake_move(snapshot: Snapshot, volume: Volume) -> list[Change]:
-    """Removes the temporary `Volume` object after the move of a volume whose name other nodes use too (a namesake).
+    """The changes that remove a namesake's temporary `Volume` object, and record the node where its slot now has it.
 
-    It also records where the slot has the volume now. Empty while the object is still needed."""
+    The list is empty while the move still needs the object."""
     node, namesake = snapshot.nodes.get(volume.home.node_id), volume.namesake
     removal: list[Change] = [Remove(kinds.VOLUME, volume.id)]
     if node is None:

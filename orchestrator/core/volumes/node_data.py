@@ -38,7 +38,7 @@ class NodeData:
 
     @property
     def must_leave(self) -> bool:
-        """Whether a drain must take this data off the node. False for what is meant to stay, such as a volume snapshot."""
+        """Whether a drain must take this data off the node. False for data that is meant to stay, such as a snapshot."""
         return self.cause not in MEANT_TO_STAY
 
     @property
@@ -65,10 +65,10 @@ class NodeData:
 
 
 def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
-    """The data that would be lost with this node, sorted by name.
+    """The volumes and host directories that would be lost with this node, sorted by name.
 
-    Empty volumes and caches, whose tasks may start empty, are left out. So are unused volumes whose writes another node's
-    volume has in full."""
+    Data that has a copy or a backup is included. Empty volumes are left out, and so are caches, whose tasks may start empty.
+    An unused volume is left out if another node's volume has all its writes."""
     found = {
         each.name: each
         for each in (
@@ -134,7 +134,9 @@ def _survives_loss_of_node(snapshot: Snapshot, volume: Volume, node: Node) -> bo
 
 
 def _last_remains_of_lost_volumes(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
-    """The node's copies and older versions of volumes whose current files are lost, if no other node has any."""
+    """The node's copies and older versions of volumes whose current files are lost.
+
+    A volume is left out if another node or a backup would still have its files without this node."""
     for volume in snapshot.table(kinds.VOLUME):
         if volume.home.node_id and (
             volume.home.node_id not in snapshot.nodes or is_missing_on_primary(snapshot, volume)

@@ -43,7 +43,9 @@ def has_only_pattern_settings(volume: Volume) -> bool:
 
 
 def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change]:
-    """Stores the settings of its pattern for each volume that lacks them, also after the pattern has changed."""
+    """The changes that give volumes the current settings of their patterns, for at most `MAX_CHANGED` volumes.
+
+    A volume is skipped if the settings would be invalid or unsafe for it."""
     users, changes = VolumeSlotIndex(snapshot), list[Change]()
     for name, pattern in _volumes_lacking_pattern_settings(snapshot):
         stored = snapshot.volumes.by_name(name)

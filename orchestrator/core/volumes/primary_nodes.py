@@ -108,7 +108,9 @@ def has_templated_mounts(task: TaskSpec) -> bool:
 
 
 def volumes_needed_together(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
-    """Yields the volumes with a primary node that a task needs together: one list, or one for each slot."""
+    """Yields the service's volumes that have a primary node, as lists of the volumes that one task needs.
+
+    There is one list for each slot if the slots' volumes may differ, and otherwise a single list."""
     spec = service.spec
     return (
         list(volumes_with_primary(snapshot, spec.task, spec.name, slot))
@@ -189,7 +191,7 @@ def describe_lost_primary(snapshot: Snapshot, volume: Volume) -> str:
 
 
 def volume_report_of(node: Node | None, volume: Volume) -> HeldVolume:
-    """What the node reports about the volume, or about its copy of it. Empty if it reports neither."""
+    """The node's report about the volume, or about its copy of the volume. Empty if it reports neither."""
     reports = (held for held in (node or Node()).description.volumes if held.volume_id in ("", volume.id))
     return next((held for held in reports if held.name == volume.spec.name), HeldVolume())
 
@@ -197,7 +199,7 @@ def volume_report_of(node: Node | None, volume: Volume) -> HeldVolume:
 def complete_copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[CompleteCopy]:
     """All complete copies of a volume outside its primary node, the newest first. Some of their nodes may be down.
 
-    Only the nodes that the managers chose are considered, so no other node can claim a volume."""
+    Only the nodes that the managers chose for a copy or a move are considered, so other nodes cannot pretend to have a copy."""
     chosen = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} - {volume.home.node_id}
     nodes = (snapshot.nodes[node_id] for node_id in chosen if node_id in snapshot.nodes)
     found = {
@@ -230,9 +232,9 @@ def has_wrong_files_in_copy(snapshot: Snapshot, volume: Volume, node: Node) -> b
 def slightly_newer_copies_with_wrong_files(
     snapshot: Snapshot, volume: Volume, copy: CompleteCopy, copies: Sequence[CompleteCopy]
 ) -> list[CompleteCopy]:
-    """The `copies` with wrong files that are at most slightly newer than `copy`, so that `copy` is the better choice.
+    """The `copies` to which `copy` is preferred, because they have wrong files and are not much newer.
 
-    Empty if `copy` has wrong files itself."""
+    They are at most `max_recent_copy_age` newer than `copy`. Empty if `copy` has wrong files itself."""
     if has_wrong_files_in_copy(snapshot, volume, copy.node):
         return []
     until = seconds_of(copy.held.contents_at) + max_recent_copy_age(volume)
@@ -267,7 +269,7 @@ def best_reachable_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | No
 
 
 def default_copy_to_promote(snapshot: Snapshot, volume: Volume, node_id: str = "") -> CompleteCopy | None:
-    """The copy that `volume promote` takes by default: the newest, or the one on `node_id`.
+    """The copy that `volume promote` takes by default: the one on `node_id` if given, and otherwise `best_reachable_copy`.
 
     None if the primary node is not lost. Also None if the copy lacks writes that exist elsewhere, for example in a
     backup. Writes that only the primary node or other copies have do not matter."""
@@ -315,9 +317,9 @@ def origin_of_constraints(snapshot: Snapshot, volume: Volume, node: Node) -> Ori
 
 
 def uncopied_sibling_volume(snapshot: Snapshot, volume: Volume, node: Node) -> str:
-    """The name of another volume of the same services that has no copies, and that a failover to `node` would lack.
+    """The name of a volume without copies that this volume's services also need, and would lack after a failover to `node`.
 
-    That volume is on the same primary node, but not on `node`. Empty if there is none."""
+    That volume exists on this volume's primary node, but not on `node`. Empty if there is none."""
     for service in services_using_volume(snapshot, volume):
         for mount in service.spec.task.container.mounts:
             declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
@@ -344,9 +346,10 @@ def set_primary(
 ) -> None:
     """Makes a node the volume's primary node. Changes `volume`.
 
-    The volume's generation, a counter of its primary nodes, rises above that of all its known files. With `keeps_own`, the
-    node uses its own volume and not its copy. `contents_at` is the time of the copy that takes over: 0 for an empty volume,
-    and None if no writes are lost. The files in `given_up` are marked as replaced, so they cause no conflict."""
+    The volume's generation, a counter of its primary nodes, rises above that of every known version. With `keeps_own`, the
+    node keeps the files that it has in the volume, instead of replacing them with the copy that it has received.
+    `contents_at` is the time of the copy that takes over: 0 for an empty volume, and None if no writes are lost. The versions
+    of the volume in `given_up` are marked as replaced, so they cause no conflict."""
     known = (each.contents.generation for each in known_contents(snapshot, volume.spec.name, also=node_id))
     primary = VolumeHome(
         node_id=node_id,

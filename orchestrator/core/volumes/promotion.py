@@ -15,9 +15,10 @@ from orchestrator.core.volumes.primary_nodes import (
 
 
 def apply_promotion(snapshot: Snapshot, volume: Volume, now: float) -> None:
-    """Puts the volume or copy that `volume promote` chose into use, which supersedes all others. Changes `volume`.
+    """Makes the node that `volume promote` chose the primary node. Changes `volume`.
 
-    Nothing happens while the chosen node is down."""
+    The chosen volume or copy supersedes all other versions. It is not promoted while its node is down, and the request is
+    dropped if it is no longer known. A promotion with `--empty` takes effect at once."""
     primary = volume.home
     found = known_contents(snapshot, volume.spec.name, also=primary.promoted_node_id)
     node_id, chosen = (

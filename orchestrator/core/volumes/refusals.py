@@ -27,7 +27,7 @@ _NEVER_MOVES = (
 def why_node_cannot_leave(snapshot: Snapshot, node: Node, empty: Collection[str] = ()) -> str:
     """Why the node must not leave: it has data that no other node has.
 
-    `empty`: the volumes that have no files now, although tasks use them."""
+    The volumes named in `empty` are ignored, because they have no files now, although tasks use them."""
     return _describe_data_at_risk(
         snapshot, node, [each for each in data_existing_only_on(snapshot, node) if each.name not in empty]
     )
@@ -55,7 +55,9 @@ def _describe_data_at_risk(snapshot: Snapshot, node: Node, found: Sequence[NodeD
         return ""
     ways = []
     if remnant := next((each for each in found if each.is_remnant), None):
-        ways.append(f"`{swarmctl('status')}` says how to continue with what is left of {remnant.name}")
+        ways.append(
+            f"`{swarmctl('status')}` says how to continue with this node's older copy of the lost volume {remnant.name}"
+        )
     is_down, drain = node.status.state == NODE_STATE_DOWN, swarmctl("node drain {}", node_reference(snapshot, node))
     if not all(each.is_directory for each in found):
         move = f"move its volumes with `{drain}`"
@@ -64,9 +66,14 @@ def _describe_data_at_risk(snapshot: Snapshot, node: Node, found: Sequence[NodeD
         release = swarmctl("volume promote --empty {}", directory.name)
         label = swarmctl("service update --label-add {} {}", f"{FRESH_LABEL}=true", directory.services[0])
         stop = swarmctl("service stop {}", directory.services[0])
-        first = "" if is_down else f"run `{drain}` and `{stop}`, copy its files yourself, and before the next start "
+        first = (
+            ""
+            if is_down
+            else f"run `{drain}` and `{stop}`, copy the directory to another node yourself, "
+            "and before you start the service again, "
+        )
         ways.append(
-            f"a directory never moves: {first}unpin the service from it with `{release}`, "
+            f"the swarm never moves a bind-mounted directory: {first}unpin the service from this node with `{release}`, "
             f"or let the service start anywhere with `{label}`"
         )
         if others := describe_dependents_at_risk(

@@ -39,9 +39,9 @@ def check_volume_unused(snapshot: Snapshot, node: types.Node, name: str, other_w
 
 
 def volumes_protected_from_removal(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> VolumeUsers:
-    """Says which of a node's volumes Docker's clients must not remove.
+    """Says which of the node's volumes with these `names` a Docker client must not remove.
 
-    These are the volumes that services use, and those with writes that another node's volume or copy lacks."""
+    `uses` lists the volumes that services use. `newest` lists those with writes that another node's volume or copy lacks."""
     response, services = VolumeUsers(), service_names_by_volume(snapshot)
     for name in dict.fromkeys(names):
         response.uses.extend(VolumeUsers.Use(volume=name, service=each) for each in sorted(services.get(name, ())))

@@ -1,9 +1,9 @@
 """Records which data a node has when it is removed from the swarm, because its reports and its tasks go with it.
 
-Without this, tasks would start with the outdated files of another node, or with none. So a volume whose files would be
-missed gets the removed node as its primary node, and `failover` handles it like any volume with a lost primary. Slots
-with other data on the node keep it in `Service.slot_data`. Their tasks wait until the host joins again, or a user
-chooses other files with `volume promote`.
+Without this record, tasks would start with the outdated files of another node, or with none. So if all tasks of a volume
+need the removed node's files, that node becomes the volume's primary node, and `failover` handles it like any lost primary.
+Other volumes and host directories on the node are recorded for each slot in `Service.slot_data`. The tasks of these slots
+wait until the host joins again, or a user chooses other files with `volume promote`.
 
 A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """

@@ -41,7 +41,9 @@ def volumes_written_by(snapshot: Snapshot, service: Service) -> set[str]:
 
 
 def nodes_of_database_replicas(snapshot: Snapshot, service: Service) -> set[tuple[int, str]]:
-    """Pairs of a slot and the id of the node with its volume, for a database whose replicas each need their own node."""
+    """The slots of a database, each paired with the id of the node that has the slot's volume.
+
+    Empty unless each replica of the service needs a node of its own."""
     if not (names := volumes_keeping_replicas_apart(snapshot, service)):
         return set()
     slots = {task.slot for task in snapshot.tasks.of_service(service.id) if is_wanted(task)}
@@ -71,7 +73,7 @@ def why_volume_belongs_to_other_replica(snapshot: Snapshot, task: Task, node: No
 def nodes_with_files(snapshot: Snapshot, service: Service, names: set[str]) -> set[str]:
     """The ids of the nodes where these volumes have files, are in use, or have lost their files.
 
-    If there are none, it returns the ids of the removed nodes for which slots wait."""
+    If there are no such nodes, it returns the ids of the removed nodes on which the service's slots had these volumes."""
     found = {node.id for name in names for node in nodes_reporting_volume(snapshot, name) if _has_files(node, name)}
     found.update(node.id for node in snapshot.nodes if not names.isdisjoint(node.description.missing_volumes))
     awaited = (each.node_id for each in data_of_service(snapshot, service) if each.name in names and each.node_id)

@@ -1,4 +1,4 @@
-"""Says whether a node has the resources, ports and devices for the tasks that would move there. Pure.
+"""Says whether a node has the resources, ports and devices for the tasks that would move there.
 
 A task that moves with its volumes stops before its successor gets a node. Meanwhile the scheduler counts no task on the
 target node, and several moves could rely on the same free resources. `incoming_slots` lists these tasks.
@@ -61,7 +61,7 @@ def requirements_of_tasks(snapshot: Snapshot, tasks: Iterable[Task]) -> list[Slo
 
 
 def requirements_of_slots(snapshot: Snapshot, users: Iterable[VolumeSlot]) -> list[SlotRequirements]:
-    """What the slots among `users` require of a node. It skips the slots without a task, as in a stopped service."""
+    """The requirements of the next task of each slot in `users`. Slots that should run no task are skipped."""
     newest = []
     for service_id, slot in sorted({user.owner for user in users if user.is_kept}):
         tasks = tasks_of_slot(snapshot, placeholder_task(snapshot.services[service_id], slot))
@@ -104,8 +104,8 @@ def _incoming_slots_awaiting_placement(snapshot: Snapshot) -> Iterator[IncomingS
 class FreeResources:
     """The free resources of each node, less those of the tasks that are moving there with their volumes.
 
-    Use one instance for one decision, and add the moves that it plans. With `only_stopped`, moves whose tasks still run
-    on the old node reserve nothing."""
+    Use one instance for one round of planning, and call `reserve` for each planned move. With `only_stopped`, a move that has
+    begun reserves nothing while its tasks still run on the old node."""
 
     def __init__(self, snapshot: Snapshot, users: VolumeSlotIndex, *, only_stopped: bool = False) -> None:
         self._snapshot, self._users, self._only_stopped = snapshot, users, only_stopped

@@ -1,8 +1,8 @@
-"""Finds the volumes whose data must match, because rows in one may name files in another.
+"""Finds the volumes that must stay consistent, because a database in one may refer to files in another.
 
-Volumes are related if services of one stack use them, or one service does, also through further volumes. Related
-volumes with copies and the same primary node are a *copy set* (`Volume.copy_set`): the node copies them at one moment,
-and they fail over together.
+Two volumes are *related* if the services of one stack use both, if one slot uses both, or if both are related to a third
+volume. Related volumes with copies and the same primary node are a *copy set* (`Volume.copy_set`): the node copies them at
+one moment, and they fail over together.
 
 A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
@@ -33,7 +33,7 @@ def _local_data_mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, 
 
 
 def _related_volumes(snapshot: Snapshot) -> Mapping[str, frozenset[str]]:
-    """For the name of each volume, the names of all volumes whose data must match it, including itself."""
+    """Maps the name of each volume to the names of all related volumes, including its own."""
     used: defaultdict[object, set[str]] = defaultdict(set)
     for service, slot, name, _ in _local_data_mounts(snapshot):
         used[service.spec.labels.get(STACK_LABEL) or (service.id, slot)].add(name)
@@ -59,18 +59,18 @@ def copy_set_ids_by_volume(snapshot: Snapshot) -> Mapping[str, str]:
 def volumes_promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes that fail over or are promoted together with this one.
 
-    The volumes of a cluster with `swarm.quorum` are left out. If this volume has a *lease*, its node stops its tasks when
-    it loses the managers, so the operator need not confirm that the node is off. Volumes without a lease need that
-    confirmation, so they are then left out too."""
+    The volumes of a cluster with `swarm.quorum` are left out. If this volume has a *lease*, the volumes without one are left
+    out too. A lease makes a node stop the volume's tasks when it cannot reach the managers. Without a lease, the operator
+    must first confirm that the node is off."""
     node = snapshot.nodes.get(volume.home.node_id)
     others = [each for each in other_volumes_in_copy_set(snapshot, volume) if not quorum_writing_to(snapshot, each)]
     return [each for each in others if volume_report_of(node, each).leased or not volume_report_of(node, volume).leased]
 
 
 def failover_time(snapshot: Snapshot, volume: Volume) -> float:
-    """The seconds after which the volume fails over: the longest `failover` of the volumes that move with it.
+    """The delay in seconds before the volume fails over: the longest `failover` setting of all volumes that move together.
 
-    Otherwise a node that returns in between would keep only some of them."""
+    With different delays, a node that returned between two failovers would keep only some of these volumes."""
     return max(seconds_of(each.spec.copies.failover) for each in (volume, *volumes_promoted_with(snapshot, volume)))
 
 

@@ -1,8 +1,8 @@
 """Lists the unused anonymous volumes that a node keeps for a rollback, and says which of them are not worth keeping.
 
-Such a volume is *set aside* (`Node.set_aside`). That happens if its service is removed, if it began with the image's
-files, or if its task has stopped and no task inherits it. Its entry in the list stores what a rollback must know,
-because the tasks are deleted sooner. The node removes the volume when its time is over.
+Such a volume is *set aside* (`Node.set_aside`). That happens if its service is removed, if it was first filled from the
+image, or if its task has stopped and no task inherits it. Its entry in the list stores the mount path and the revision that
+a rollback needs, because the tasks are deleted sooner. The node removes the volume when its retention period ends.
 """
 
 from collections import defaultdict
@@ -38,7 +38,7 @@ class RollbackVolumeLister:
     ) -> list[SetAsideVolume]:
         """The node's new list of volumes to keep for a rollback.
 
-        The node reports `volumes`, and `removed` has the ids of removed services."""
+        `volumes` has the anonymous volumes that the node reports, by name. `removed` has the ids of removed services."""
         old = {each.volume.name: each for each in node.set_aside}
         # A task's last status may name a volume before its node reports it.
         names = {name for name, each in old.items() if self._now < seconds_of(each.since) + anonymous.REPORT_DELAY}
@@ -71,7 +71,7 @@ class RollbackVolumeLister:
 
 
 class _ServiceVolumes:
-    """What the tasks of one service say about its anonymous volumes."""
+    """The anonymous volumes of one service, as its tasks record them: which are in use, and which node has each."""
 
     def __init__(self, snapshot: Snapshot, service: Service) -> None:
         self._snapshot, self._service = snapshot, service
@@ -141,9 +141,9 @@ def _last_write_order(task: Task, slot: Sequence[Task]) -> int:
 
 
 def _volumes_left_by(task: Task) -> Iterator[AnonymousVolume]:
-    """The task's anonymous volumes with data, and those in which its node has saved its changes to the image's files.
+    """The task's anonymous volumes with data, and the volumes in which its node saved the image files that the task changed.
 
-    Names that belong to another slot are ignored."""
+    A volume of the second kind is ignored if its name belongs to another slot."""
     yield from anonymous.anonymous_volumes_with_data(task)
     for each in task.status.anonymous_volumes:
         if owner_of_anonymous(each.set_aside_name) == AnonymousOwner(task.service_id, task.slot, has_image_files=True):
@@ -163,8 +163,9 @@ def surplus_rollback_volumes(snapshot: Snapshot, lists: Mapping[str, Sequence[Se
     """The node id and name of each volume that was kept for a rollback, but should be removed now.
 
     For each mount path, a slot keeps its largest volume and its newest one. `lists` has the entries of each node. A volume
-    on a node that the managers never gave it to is ignored, so a false report cannot get a real volume removed. A volume
-    stays while its size is not known, while the tasks of a removed service stop, and while it moves."""
+    is ignored if the managers never assigned it to the node that reports it, so a false report cannot get a real volume
+    removed. A volume stays while its size is unknown, while its service is being removed, and while it has a `Volume` object,
+    as it does for a move."""
     series: defaultdict[str, list[_RemovableVolume]] = defaultdict(list)
     for node_id, entries in lists.items():
         sizes = {each.name: each.size_bytes for each in snapshot.nodes[node_id].description.used_volumes}

@@ -37,7 +37,7 @@ _IN_MEMORY = ("tmpfs", "ramfs")
 
 
 def mounts_of_shared_storage(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mount]:
-    """The writable mounts of volumes whose data a task on another node would find."""
+    """The writable mounts of data volumes whose storage several nodes can reach, such as NFS volumes."""
     for mount in volume_mounts(spec):
         specs = mount.volume.spec, stored_volume_or_placeholder(snapshot, mount.source).spec
         is_local = is_directory(*specs) or any(each.options.get("type") in _IN_MEMORY for each in specs)
@@ -48,7 +48,8 @@ def mounts_of_shared_storage(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mou
 def _is_per_node_or_task(mount: Mount) -> bool:
     """Whether each node or task gets storage of its own from the mount.
 
-    If the volume's options name the slot, the storage belongs to the slot, whatever placeholders its name has."""
+    If the volume's options contain the slot's placeholder, placeholders in the volume's name do not matter, because all tasks
+    of the slot reach the same storage."""
 
     def differs(text: str) -> bool:
         return "{{" in text and (".Node." in text or is_for_task(text))
@@ -114,7 +115,10 @@ def why_waits_for_old_writer(snapshot: Snapshot, task: Task, spec: TaskSpec) -> 
         if not (storage := min(_common_storage(snapshot, old, task, spec), default="")):
             continue
         if old.lease:
-            return Waiting(f"waits until the lease of the old task that writes to {storage} has expired")
+            return Waiting(
+                f"waits until an old task can no longer write to {storage}: that task must stop, or its permission to run "
+                "(lease) must expire"
+            )
         if any(node.id != old.node_id for node in nodes_meeting_constraints(snapshot, task.service_id, spec)):
             return _status_for_unreachable_writer(snapshot.nodes[old.node_id], storage)
     return None

@@ -1,6 +1,6 @@
 """Finds services that would let two containers write to one volume at the same time.
 
-A volume with the label `swarm.single-writer=true` refuses that. For other volumes it causes a warning.
+If the volume has the label `swarm.single-writer=true`, the managers refuse such a service. Otherwise they may warn.
 """
 
 from collections.abc import Iterator
@@ -53,7 +53,10 @@ def check_labelled_volume_has_one_writer(snapshot: Snapshot, volume: types.Volum
     )
     if why or len(names) > 1:
         why = why or f'services "{names[0]}" and "{names[1]}" write to it'
-        raise FailedPrecondition(f'volume "{volume.name}" cannot have a single writer: {why}; change that first')
+        raise FailedPrecondition(
+            f'volume "{volume.name}" cannot have a single writer: {why}; '
+            "first update the services so that only one task at a time mounts the volume read-write"
+        )
 
 
 def check_volumes_not_taken_over(snapshot: Snapshot, service: types.Service, restored: types.ServiceSpec) -> None:
@@ -91,7 +94,7 @@ def _second_writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iter
         if plugin:
             yield (
                 f"two tasks may write to the volume {mount.source} at once, because {why}; "
-                f"if the plugin {plugin} attaches a disk, one task can take it from the other"
+                f"if the plugin {plugin} attaches a disk, one task can detach that disk while the other still uses it"
             )
         elif has_primary(volume) or starts_first(spec):
             yield f"two tasks may write to the volume {mount.source} at once, because {why}"

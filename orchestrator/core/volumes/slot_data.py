@@ -1,9 +1,9 @@
 """Records on which node a slot has its named volumes and its bind-mounted host directories.
 
-Tasks show most of that. The data is on the node of the last task that ran with the volume, or changed the directory. A task
-that never took over from an older one is ignored. The task history always keeps the tasks that show this. Two facts that no
-task can show are stored in `Service.slot_data`: that the node was removed, and that a user has *released* the slot, so that
-it may start empty. A stored entry holds until another task of the slot uses that data.
+The node is usually found from the slot's tasks: it is the node of the last task that ran with the volume, or changed the
+directory. That task is never pruned from the task history. A task is ignored if it only ran beside an older task that kept
+the slot. Two facts that no task can show are stored in `Service.slot_data`: that the node was removed, and that a user has
+*released* the slot, so that it may start empty. A stored entry is valid until another task of the slot uses that data.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -22,7 +22,7 @@ from orchestrator.core.store.task_table import SlotKey, slot_key
 
 
 def tasks_of_slot(snapshot: Snapshot, task: Task) -> Sequence[Task]:
-    """The tasks of this task's slot, oldest first; for a job those of all runs."""
+    """The tasks of this task's slot, oldest first. For a job, the result includes the slot's tasks from all runs."""
     service = snapshot.services.get(task.service_id)
     keys: list[SlotKey] = [(run.number, task.slot) for run in service.runs] if service is not None else []
     return [other for key in keys or [slot_key(task)] for other in snapshot.tasks.in_slot(task.service_id, key)]
@@ -62,7 +62,7 @@ def placeholder_task(service: Service, slot: int) -> Task:
 
 
 def with_slot_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData]) -> Service:
-    """A copy of the service with these entries in `slot_data`. They override what the slots' earlier tasks show."""
+    """A copy of the service with these entries in `slot_data`. They override the nodes of the slots' earlier tasks."""
     stored = {(each.slot, each.kind, each.name): each for each in service.slot_data}
     for each in entries:
         entry = stored[each.slot, each.kind, each.name] = deepcopy(each)

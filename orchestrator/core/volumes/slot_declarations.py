@@ -1,4 +1,4 @@
-"""Gives the volumes of new slots, such as `data-{{.Task.Slot}}`, the copies and backups that the stack file sets."""
+"""Applies a stack file's settings for copies and backups to the volumes of new slots, such as `data-{{.Task.Slot}}`."""
 
 import random
 from collections.abc import Iterator
@@ -18,7 +18,8 @@ from orchestrator.core.store.states import is_wanted
 def declare_slot_volumes(snapshot: Snapshot, service: Service) -> Iterator[Change]:
     """Creates the missing `Volume` objects of a service that has a volume for each slot.
 
-    They get the settings of the first slot's volume. The slots that autoscaling may add are included."""
+    They get the settings of the first slot's `Volume`, so none is created if that one is missing. The slots that
+    autoscaling may add are included."""
     spec, volumes = service.spec, snapshot.table(kinds.VOLUME)
     for template in sorted({source_of(spec, mount) for mount in volume_mounts(spec.task) if "{{" in mount.source}):
         first = volumes.by_name(in_slot(template, spec.name, 1))

@@ -2,8 +2,8 @@
 
 A slot that has run with a named volume must stay on that node, because the volume exists only there. That does not hold
 for a *cache*: the label `swarm.fresh=true` says that an empty volume elsewhere will do. Nor does it hold for volumes
-with options, such as NFS. `directories` says which host directories keep a slot on its node. Otherwise a task only
-prefers the node where its slot ran last.
+with options, such as NFS. The module `directories` says which host directories keep a slot on its node. A task without
+such a volume or directory only prefers the node where its slot ran last.
 
 Nodes report their volumes. So a new slot finds a volume that a removed service left, or that a user restored.
 They also report volumes whose files are gone, as after a change of the disk. Tasks that use those wait.
@@ -61,7 +61,7 @@ class SlotNode(NamedTuple):
 def local_volume_names(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True) -> Iterator[str]:
     """The names of the task's volumes that exist only on one node, with their placeholders unexpanded.
 
-    `with_fresh` includes caches, for which no task waits."""
+    If `with_fresh` is true, the result includes caches, whose tasks may start empty on another node."""
     for mount in volume_mounts(task):
         declared = declaration_of(snapshot, mount)
         if (
@@ -73,7 +73,7 @@ def local_volume_names(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool =
 
 
 def volume_locations_of_slot(snapshot: Snapshot, task: Task, spec: TaskSpec) -> list[SlotData]:
-    """Where the task's slot has the volumes of `spec`, the last used first.
+    """On which node the task's slot has each local volume of `spec`, the most recently used first. Caches are left out.
 
     An entry may name a removed node, or no node if a user has let the slot start without that volume."""
     names = {
@@ -105,9 +105,9 @@ def find_slot_node(snapshot: Snapshot, task: Task, spec: TaskSpec) -> SlotNode |
 
 
 def _node_with_cloned_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, sources: Sequence[str]) -> SlotNode | None:
-    """The node to which the data of one of these volumes was cloned, if the task belongs to a cloned stack.
+    """The node to which one of the volumes in `sources` was cloned, if the task belongs to a cloned stack.
 
-    The clone's further replicas and its checks would find no data elsewhere."""
+    On any other node, the task would find an empty volume. None if the task's placement rules exclude that node."""
     stack = find_owning_clone(snapshot, task.service_name) if sources else None
     if stack is None or (spec.placement.max_replicas_per_node and task.slot > spec.placement.max_replicas_per_node):
         return None
@@ -161,7 +161,9 @@ def _node_with_unclaimed_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, 
 
 
 def is_used_by_other_slot(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
-    """Whether the node's volume belongs to another slot or service than the task's. `source`: its name in the spec."""
+    """Whether a task of another slot or service has run with this volume on the node.
+
+    `source` is the volume's name in the spec. Always false if that name has placeholders."""
     if "{{" in source:
         return False
     for other in snapshot.tasks.on_node(node_id):
@@ -174,9 +176,9 @@ def is_used_by_other_slot(snapshot: Snapshot, task: Task, source: str, node_id: 
 
 
 def slot_has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, slot_node: SlotNode) -> bool:
-    """Whether the slot has files on that node which it would lack elsewhere.
+    """Whether the task's slot may have files on `slot_node` that it would lack on another node.
 
-    A node that is down may have files that it never reported."""
+    A volume on a node that is not ready is assumed to have files, because the node may not have reported them."""
     node = snapshot.nodes[slot_node.node_id]
     if slot_node.data is None:
         return False
@@ -198,7 +200,7 @@ def is_volume_empty_on_node(snapshot: Snapshot, node: Node, name: str) -> bool:
 
 
 def is_new_and_empty(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the volume began empty on its primary node, and nothing has created it there yet."""
+    """Whether the volume had no files when it got its primary node, and no task or restore has created it there since."""
     home, name = volume.home, volume.spec.name
     node = snapshot.nodes.get(home.node_id)
     if node is None or home.filled or not home.HasField("contents_at") or home.contents_at.ToNanoseconds():

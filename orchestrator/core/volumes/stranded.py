@@ -1,6 +1,6 @@
 """Finds the *stranded* slots: those that cannot run on the node with their data.
 
-Only these slots may give their data up with `volume promote --empty`.
+Only for these slots may a user abandon the data with `volume promote --empty`, so that they start with an empty volume.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -37,26 +37,28 @@ _STRANDED_ON: WeakKeyDictionary[Snapshot, dict[str, set[str]]] = WeakKeyDictiona
 
 @dataclass(frozen=True)
 class SlotDataLocation:
-    """Where one slot has a volume or a directory."""
+    """The node on which one slot of a service has a volume or a host directory."""
 
     service: Service
     data: SlotData
 
 
 def slot_locations_of_volume(snapshot: Snapshot, name: str) -> list[SlotDataLocation]:
-    """The numbered slots that have a volume of this name on some node, or wait for it there."""
+    """For each numbered slot that uses a volume of this name, the node that has the slot's volume, if there is one."""
     return _locations_by_volume(snapshot, [name])[name]
 
 
 def slot_locations_of_service(
     snapshot: Snapshot, service: Service, names: Collection[str]
 ) -> Iterator[SlotDataLocation]:
-    """The slots of the service that have one of these volumes on some node, or wait for it there."""
+    """For each slot of the service, the nodes on which it has the volumes in `names`."""
     return _volume_locations_of_service(snapshot, service, set(names).__contains__)
 
 
 def stranded_nodes_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, set[str]]:
-    """For each volume, the ids of the nodes where a slot has it but cannot run. Cached, as each waiting task asks."""
+    """For each volume, the ids of the nodes that have the volume but cannot run a slot that uses it.
+
+    The result is cached for the snapshot, because it is needed for each waiting task."""
     known = _STRANDED_ON.setdefault(snapshot, {})
     for name, places in _locations_by_volume(snapshot, [each for each in names if each not in known]).items():
         known[name] = {each.data.node_id for each in places if is_stranded(snapshot, each)}

@@ -22,7 +22,7 @@ class MoveTargets:
         self._snapshot, self._users, self._group, self._rooms = snapshot, users, group, rooms
 
     def eligible_nodes(self) -> Iterator[Node]:
-        """The other nodes that can run the group's tasks if they have room."""
+        """The nodes, except the group's current one, that could run the group's tasks. Free resources are not checked."""
         return filter(self.is_eligible, self._snapshot.nodes)
 
     def is_valid_target(self, node: Node) -> bool:
@@ -38,9 +38,9 @@ class MoveTargets:
         return requirements_of_slots(self._snapshot, self._group.users)
 
     def conflicting_volume_name(self, node: Node) -> str:
-        """The name of a volume that cannot move to the node, because the node has or will get an unrelated one of that name.
+        """The name of a volume of the group that cannot move to the node. Empty if there is none.
 
-        Empty if there is none."""
+        A volume cannot move there if the node has, or is about to receive, a different volume with the same name."""
         snapshot, source = self._snapshot, self._group.node
         for each in self._group.members:
             others = (other.home for other in snapshot.volumes.namesakes(each.name) if other.home.node_id != source.id)
@@ -74,7 +74,9 @@ class MoveTargets:
         return not any(self._has_max_replicas(service, node.id) for service in self._group.services)
 
     def _has_max_replicas(self, service: Service, node_id: str) -> bool:
-        """Whether the service has its maximum of replicas on the node, with those whose volumes move there."""
+        """Whether the service has reached `max_replicas_per_node` on the node.
+
+        Replicas outside this group whose volumes are moving to the node are counted too."""
         snapshot, own = self._snapshot, {volume.id for volume in self.volumes}
         if not (limit := service.spec.task.placement.max_replicas_per_node):
             return False

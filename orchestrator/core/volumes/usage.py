@@ -52,8 +52,8 @@ def service_names_by_volume(snapshot: Snapshot) -> Mapping[str, set[str]]:
     """Maps the name of each volume to the names of the services that use it.
 
     A stopped service uses the volumes of its last tasks. Only these tasks show how the placeholders in volume names were
-    filled in. A service also uses its anonymous volumes with data, even on nodes that it has left, unless they stay only
-    for a rollback."""
+    filled in. A service also uses its anonymous volumes with data, even on nodes where it no longer runs, unless a volume
+    is kept only for a rollback."""
     found: defaultdict[str, set[str]] = defaultdict(set)
     for service in snapshot.services:
         sources = {mount.source for mount in volume_mounts(service.spec.task)}
@@ -85,8 +85,8 @@ def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str
 def nodes_with_current_files(snapshot: Snapshot, volume: str) -> list[types.Node]:
     """The nodes with the volume's current files.
 
-    That is the node that the managers have tied it to (`Volume.home`), else the nodes whose tasks use it, else the node
-    where it was used last."""
+    If the managers have recorded a node in `Volume.home`, the result is that node. Otherwise it is the nodes whose tasks
+    mount the volume, or if there are none, the node where the volume was used last."""
     declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
     if primary := snapshot.nodes.get(declared.home.node_id):
         return [primary]

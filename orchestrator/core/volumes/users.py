@@ -1,4 +1,4 @@
-"""Finds the slots that use a volume, starting from its name, and the node where each of them has its data."""
+"""Finds the slots that use the volume of a given name, and the node on which each of those slots has the volume."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -56,7 +56,7 @@ class MountedVolume:
 
 @dataclass
 class _SlotLocations:
-    """Caches where the slot of a task has its volumes, because a task may have many."""
+    """Caches the nodes on which a task's slot has its volumes, so that they are not looked up again for each volume."""
 
     snapshot: Snapshot
     task: Task
@@ -176,9 +176,9 @@ class VolumeSlotIndex:
     ) -> str:
         """The id of the node to which a drain moved a slot's volume, while the slot's host directory stayed behind.
 
-        A drain can do that while no service uses the volume. The result is empty unless exactly one node fits: it has
-        files in the volume, and neither a host directory of this service nor another slot that uses the volume. The
-        node with the slot's directory must lack the files."""
+        A drain can do that while no service uses the volume. The node must have files in the volume, no host
+        directory of this service, and no other slot that uses the volume. The result is empty unless exactly one such
+        node exists, the node with the slot's directory lacks the files, and the task has no node yet."""
         holders = {
             node.id
             for node in nodes_reporting_volume(self._snapshot, name)

@@ -1,7 +1,7 @@
 """Writes and reads the status of a task that waits for its data.
 
-The status has only facts: a sentence, and a `Remedy` record with the kind of problem and the data concerned. Advice depends on
-many things that change while the task waits, so `features.findings.storage.waits` writes it when a user asks.
+The status has only facts: a sentence, and a `Remedy` record with the kind of problem and the data concerned. It has no advice,
+because the right advice changes while the task waits. `features.findings.storage.waits` writes that when a user asks.
 
 A volume's *primary node* (`Volume.home`) is the only node whose files of that volume tasks may use.
 """
@@ -85,7 +85,9 @@ def needs_user_decision(task: Task) -> bool:
 
 
 def status_for_unusable_data_node(snapshot: Snapshot, spec: TaskSpec, location: DataLocation, why: str) -> Waiting:
-    """Builds the status of a task whose data is on a node that cannot run it. `why` follows the node's name in it."""
+    """Builds the status of a task whose data is on a node that cannot run it.
+
+    `why` completes the sentence "... is on NODE, which ...", as "is down" does."""
     match location.data:
         case Volume() as volume:
             return _status_for_unusable_primary(snapshot, volume, why)
@@ -94,7 +96,7 @@ def status_for_unusable_data_node(snapshot: Snapshot, spec: TaskSpec, location: 
         case SlotData() as data:
             return status_for_slot_data(snapshot, data, why)
     if (node := snapshot.nodes.get(location.node_id)) is None:
-        return Waiting("it shares a volume with replicas that wait for a removed node")
+        return Waiting("it shares a volume with replicas that wait for a removed node, which has their data")
     name = min((each for each in local_volume_names(snapshot, spec, with_fresh=False) if "{{" not in each), default="")
     problem = f"it shares volumes with tasks on {node_name(node)}, which {why}"
     return status_for_unavailable_data(Remedy.KIND_NODE_UNUSABLE, SlotData(name=name, node_id=node.id), problem)
@@ -133,7 +135,8 @@ def _status_for_anonymous_volume(snapshot: Snapshot, each: InheritedVolume, why:
         return status_for_slot_data(snapshot, SlotData(name=each.name, node_id=node.id), why)
     message = f"no suitable node: its data at {each.volume.target} is on {node_name(node)}, which {why}"
     if node.status.state == NODE_STATE_DOWN:
-        message += f"; from {show_time(volume_awaited_until(snapshot, each), '')} it may start empty elsewhere"
+        deadline = show_time(volume_awaited_until(snapshot, each), "")
+        message += f"; unless that node is back by {deadline}, the task may start on another node without this data"
     return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
 
 
@@ -179,7 +182,9 @@ def why_volume_state_is_unknown(snapshot: Snapshot, volumes: Sequence[Volume]) -
     the task need not wait."""
     for volume in volumes:
         if has_unknown_backups(snapshot, volume):
-            return Waiting(f"waits until the managers have looked at the backups of its volume {volume.spec.name}")
+            return Waiting(
+                f"waits until the managers have checked which backups of its volume {volume.spec.name} exist"
+            )
         if (
             has_primary(volume)
             and not volume.home.node_id
@@ -203,7 +208,10 @@ def describe_competing_contents(snapshot: Snapshot, volume: Volume) -> str:
 
 
 def why_cannot_start_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
-    """Why the task cannot start on the primary node of its volumes, whatever the state of that node. None if it can."""
+    """The status of a task that cannot start on the primary node of its volumes, even if that node is available.
+
+    That is so if a volume's files are missing there, the volumes have different primary nodes, the task is bound to
+    another node, or a volume's move requires the service to stop. Otherwise the result is None."""
     if gone := next((volume for volume in volumes if is_missing_on_primary(snapshot, volume)), None):
         reason = f"its volume {gone.spec.name} {describe_lost_primary(snapshot, gone)}"
         return status_for_unavailable_data(Remedy.KIND_FILES_MISSING, _location_on_primary(gone), reason)
@@ -212,7 +220,8 @@ def why_cannot_start_on_primary(snapshot: Snapshot, task: Task, volumes: Sequenc
     if len(primaries) > 1:
         return _status_for_volumes_on_different_nodes(snapshot, volumes, where)
     if primaries and task.node_id and task.node_id not in primaries:
-        message = f"no suitable node: it must run on a node that does not have its volume ({where[0]})"
+        own_node = snapshot.nodes.name_of(task.node_id)
+        message = f"no suitable node: this task can run only on {own_node}, but it needs the volume {where[0]}"
         return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
     if moving is not None and must_service_stop_for_move_or_failover(moving.home, task.service_id):
@@ -222,7 +231,7 @@ def why_cannot_start_on_primary(snapshot: Snapshot, task: Task, volumes: Sequenc
 
 def _status_for_moving_volume(snapshot: Snapshot, volume: Volume) -> Waiting:
     target = snapshot.nodes.name_of(volume.home.next_node_id)
-    return Waiting(f"waits for its volume {volume.spec.name}, which moves to {target}")
+    return Waiting(f"waits until its volume {volume.spec.name} has moved to {target}")
 
 
 def _status_for_volumes_on_different_nodes(

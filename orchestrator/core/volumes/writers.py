@@ -27,7 +27,7 @@ def mounted_volume_names_of_slot(task: TaskSpec, service: str, slot: int) -> set
 
 
 def _volumes_and_host_paths(spec: TaskSpec, task: Task, *, is_database: bool) -> set[str]:
-    """The task's named volumes, and the paths that it writes to on its host."""
+    """The names of the task's volumes, and the host paths of its bind mounts that hold data."""
     return mounted_volume_names_of_slot(spec, task.service_name, task.slot) | written_paths(
         ServiceSpec(task=spec), is_database=is_database
     )
@@ -40,10 +40,10 @@ class StoppingWriters:
         self._snapshot = snapshot
 
     def why_task_must_wait(self, task: Task, spec: TaskSpec) -> str:
-        """Why the task must wait for an old task that uses the same data. Empty if it need not wait.
+        """Why the task must wait for a stopping task with the same volume or host path. Empty if it need not wait.
 
-        A task that is only being prepared ignores the old tasks of its own slot, because it starts only after they have
-        stopped."""
+        The stopping task may belong to the same slot or to a removed service. A task whose desired state is not yet
+        RUNNING ignores those of its own slot, because it starts only after they have stopped."""
         names = _volumes_and_host_paths(spec, task, is_database=task.role == DATA_ROLE_DATABASE)
         in_its_slot = self._snapshot.tasks.in_slot(task.service_id, slot_key(task))
         own = self._stopping_tasks_with_data(in_its_slot) if names and task.desired_state == TASK_STATE_RUNNING else ()

@@ -10,6 +10,6 @@ Each package may import only those below it:
     clones      copies stacks with their data, and rehearses a release in such a clone
     releases    writes the objects of a release, judges it, and rolls it back
 
-Begin with `requests.deploying.deploy`, which every deployment passes. Delivery only writes services and other objects to
-the store. The controllers and the scheduler then run them, and never import this package.
+Start reading at `requests.deploying.deploy`, which handles every deployment. This package only writes services and other
+objects to the store. The controllers and the scheduler then run them, and never import this package.
 """

@@ -5,7 +5,7 @@ what the leading manager observes (`Observed`). May import `controllers`, `ident
 
 Begin with `all_findings` below, which runs each check. The checks are grouped by subject: `cluster/`, `network/`, `routes/`,
 `workloads/`, `storage/` and `stacks/`. `finding` has the fields and kinds, `causes` links effects to their causes, and
-`dates` says since when each holds. `teams` selects the findings for a member, and `scope` those for a stack.
+`dates` says when each problem began. `teams` selects the findings for a team's member, and `scope` those for a stack.
 """
 
 from collections.abc import Callable, Iterable

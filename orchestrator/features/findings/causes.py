@@ -34,7 +34,8 @@ def cause(type_: str, name: str, kind: Kind | OpenKind) -> FindingKey:
 def caused_by(causes: Causes, found: Finding, *, short_problem: str = "", needs_advice: bool = True) -> Finding:
     """Adds the causes to the finding, and returns it. Changes nothing if there are none.
 
-    Below a cause, clients show `short_problem` in place of the problem, and the advice only if `needs_advice` is set."""
+    Clients may list the finding under its cause. There they show `short_problem` in place of its problem text, and show its
+    advice only if `needs_advice` is set."""
     if causes:
         found.causes.extend(causes)
         found.short_problem, found.cause_has_advice = short_problem, not needs_advice

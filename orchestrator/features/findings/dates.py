@@ -44,7 +44,7 @@ class FindingDates:
         return dict(self._dates)
 
     def keep_only(self, findings: Iterable[Finding]) -> None:
-        """Forgets the dates of all other findings, so that a problem that returns gets a new date."""
+        """Forgets all dates except those of `findings`, so that a problem that returns gets a new date."""
         self._dates = {key: self._dates[key] for key in map(key_of, findings) if key in self._dates}
 
     def save(self) -> None:

@@ -1,4 +1,4 @@
-"""Defines the fields and kinds of findings, and `Observed`: what a manager knows besides the replicated state.
+"""Defines the fields and kinds of findings, and `Observed`, which holds a manager's own observations.
 
 A *finding* is one entry of `swarmctl status`: a problem or a note about one object, with advice. A *check* is a function that
 makes findings.
@@ -129,7 +129,7 @@ class ExpressionResult:
 
 
 class ManagerStateComparison(NamedTuple):
-    """How the state of a follower compares with the leader's."""
+    """The result of comparing a Raft follower's copy of the replicated state with the leader's copy."""
 
     difference: Difference | None = None  # None if it is not known
     misses: int = 0  # failed attempts in a row, while the follower was reachable
@@ -139,7 +139,7 @@ class ManagerStateComparison(NamedTuple):
 
 @dataclass(frozen=True)
 class Observed:
-    """What a manager observes itself, besides the replicated state. The checks read both."""
+    """A manager's own observations that are not in the replicated state, such as its Raft status and failing requests."""
 
     consensus: ConsensusStatus
     has_expired: bool = field(default=False, kw_only=True)  # this manager's own certificate

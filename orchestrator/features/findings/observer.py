@@ -1,5 +1,4 @@
-"""Collects what a manager observes besides the store, such as traffic and unreachable nodes, and computes the
-findings."""
+"""Collects a manager's own observations, such as traffic and unreachable nodes, and computes the findings."""
 
 import asyncio
 import itertools
@@ -131,7 +130,7 @@ class Observer:
             await sleep_about(TRAFFIC_INTERVAL)
 
     async def watch_for_first_node_reports(self, are_node_states_current: Callable[[], bool]) -> None:
-        """Keeps `Observed.has_just_started` true until the nodes have reported what happened while no manager ran.
+        """Keeps `Observed.has_just_started` true until the nodes have reported their current state and tasks.
 
         This runs only once, at the manager's start, because a later change of the leader misses no reports."""
         self._has_just_started = True
@@ -156,8 +155,8 @@ class Observer:
     async def update_dates(self) -> None:
         """Records the dates of new findings, and forgets those of findings that are over.
 
-        Nothing is forgotten while there is no leader, or just after this manager's start, because it cannot tell then
-        whether a problem is over."""
+        Nothing is forgotten while there is no leader, or just after this manager's start, because the manager cannot
+        tell then whether a problem is over."""
         is_informed = bool(self._consensus.leadership().leader_id) and not self._has_just_started
         found = await self.findings()
         if is_informed:

@@ -1,4 +1,4 @@
-"""Selects the findings that concern one stack or one service, for `swarmctl status NAME`. Pure."""
+"""Selects the findings that concern one stack or one service, for `swarmctl status NAME`. Has no side effects."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -24,7 +24,7 @@ _ROUTING_KINDS = ("no-proxy", "address-unheld", "address-doubled", "proxy-dns") 
 
 
 class Scope(NamedTuple):
-    """What `swarmctl status NAME` is about: a stack and its services, or a single service with an empty `stack`."""
+    """The subject of `swarmctl status NAME`: a stack and its services, or a single service. In that case `stack` is empty."""
 
     services: Sequence[Service]
     stack: str = ""
@@ -38,7 +38,7 @@ class Scope(NamedTuple):
 def find_scope(snapshot: Snapshot, reference: str) -> Scope:
     """Looks for a service with this name, then for a stack with this name, then for a service with this id prefix.
 
-    Raises NotFound, or InvalidArgument if the reference is ambiguous."""
+    Raises NotFound if nothing matches, and InvalidArgument if the reference is ambiguous."""
     if not snapshot.services.named(reference) and reference in stack_names(snapshot):
         return Scope(services_of(snapshot, reference), reference)
     try:
@@ -51,9 +51,9 @@ def find_scope(snapshot: Snapshot, reference: str) -> Scope:
 def findings_in_scope(
     snapshot: Snapshot, findings: Sequence[Finding], scope: Scope, *, has_leader: bool
 ) -> list[Finding]:
-    """The findings about the stack or service, about its objects and the nodes that run its tasks, and all their causes.
+    """The findings about the stack or service, and about its volumes, networks, images, certificates and nodes.
 
-    The result also has the findings that say why the list may be incomplete or outdated."""
+    The result also has the findings that cause these, and those that say why the list may be incomplete or outdated."""
     subjects, stacks = _objects_in_scope(snapshot, scope), stack_names(snapshot)
     names = {service.spec.name for service in scope.services}
     tasks = (task for service in scope.services for task in snapshot.tasks.of_service(service.id))

@@ -1,4 +1,4 @@
-"""Which team a finding belongs to, and which findings the members of teams get. Pure."""
+"""Assigns each finding to a team, and selects the findings that a team member may see. Pure."""
 
 from collections.abc import Iterator, Sequence
 
@@ -39,7 +39,7 @@ def caller_in_team(team: str) -> Peer:
 
 
 def assign_findings_to_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
-    """Sets `team` in each finding to the team that sees its object, if any. Returns the same findings."""
+    """Sets `team` in each finding to the team that may see the object of that finding, if any. Returns the same findings."""
     visibilities = {
         name: VisibilityFilter(snapshot, caller_in_team(name))
         for name in sorted(team.spec.name for team in snapshot.teams)
@@ -55,8 +55,8 @@ def visible_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Pe
     """The findings that the caller may see.
 
     A team member sees the findings of the member's teams, and some findings of the nodes that run their tasks. A member
-    also sees the findings which say that the list may be incomplete, because problems of the team may then be missing. If
-    the member may not see the causes of a finding, that finding is shown as a separate problem."""
+    also sees the findings which say that the list may be incomplete, because problems of the team may then be missing. A
+    finding that only hidden findings have caused is shown as an independent problem."""
     if not is_team_member(caller):
         return list(findings)
     visibility = VisibilityFilter(snapshot, caller)

@@ -1,7 +1,7 @@
 """Forecasts which images would be missing after the loss of nodes.
 
-These are the images that only the lost nodes have, and those that a node could not pull although it would take over a
-service's volume.
+An image would be missing if only the lost nodes have it, or if a service would fail over to a node that has already failed
+to pull it. An *effect* says what would happen to one image.
 """
 
 from collections.abc import Iterator, Sequence
@@ -45,7 +45,7 @@ def failed_pull_effects(simulation: Simulation, services: Sequence[Service]) -> 
                         name=failure.name,
                         outcome=UNKNOWN,
                         reason=f"{node_name(node)} needs it for {service.spec.name}, but could not fetch it: {failure.error}",
-                        advice="remove the cause; the node tries again within five minutes",
+                        advice="fix the cause of this error; the node pulls the image again within five minutes",
                     )
     return list(effects.values())
 

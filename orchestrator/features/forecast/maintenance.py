@@ -1,4 +1,4 @@
-"""Decides whether a node may be stopped or removed now. `node reboot` and `node replace` wait for that.
+"""Decides whether a node may be stopped or removed now. `node reboot` and `node replace` wait until it may.
 
 A `Shortage` describes tasks, volume copies or image copies that the swarm lacks. The check counts ready tasks instead of
 simulating the stop. So it also protects a database that replicates itself, for which a simulation cannot tell the outcome.
@@ -149,8 +149,8 @@ def _why_task_must_not_stop(task: types.Task, holding: Sequence[BlockingSlot]) -
         return f"{name} must not stop while {first.name} does not serve"
     if name not in [each.name for each in holding]:
         return f"{name} must not stop yet, because {first.name} has only just started"
-    command = swarmctl("service rebalance {}", task.service_name)
-    return f"a quorum would lose its majority without {some_of([each.name for each in holding])}; to separate them: {command}"
+    command, members = swarmctl("service rebalance {}", task.service_name), some_of([each.name for each in holding])
+    return f"a quorum would lose its majority without {members}; to spread them over nodes: {command}"
 
 
 def _describe_tasks_and_data_left(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[str]:

@@ -27,7 +27,8 @@ _DECLARE = (
 def set_quorum_member_outcome(simulation: Simulation, quorum: Quorum, effect: Effect, volumes: list[Effect]) -> None:
     """Sets the outcome in `effect` for a service that is a member of a quorum.
 
-    `volumes` has the effects on its lost volumes. The list is cleared if a majority still has their data."""
+    `volumes` has the effects on the service's volumes on the lost nodes. This function empties that list if a majority of the
+    members stays healthy, because those members have the same data."""
     before, after = members_of_quorum(simulation.before, quorum), members_of_quorum(simulation.after, quorum)
     needed, healthy = majority_of(len(before)), {each.name for each in after if each.is_healthy}
     kept = [
@@ -45,7 +46,9 @@ def set_quorum_member_outcome(simulation: Simulation, quorum: Quorum, effect: Ef
             effect.reason += "; but no manager would take the lost tasks out of the load balancers"
     elif len(healthy) >= needed:
         effect.outcome = LOSES_DATA if volumes else RETURNS
-        effect.reason = f"its quorum {quorum.name} would keep only {left}, until the others start on other nodes"
+        effect.reason = (
+            f"its quorum {quorum.name} would keep only {left}, and have no majority until the rest restart elsewhere"
+        )
         effect.seconds = ceil(round(max(simulation.outages.get(each.service.id, 0.0) for each in before), 3))
     else:
         effect.outcome, effect.advice = NEEDS_PERSON, _advice_to_keep_majority(simulation, before)
@@ -66,8 +69,9 @@ def adjust_member_volume_effects(
 ) -> None:
     """Corrects the forecast for the lost volumes of a member, because the other members may have the same data.
 
-    The usual advice to enable failover is replaced, because a failover could break the cluster. If other members stay up,
-    a volume that would need a user gets the outcome UNKNOWN. `is_declared` says that the services have the label."""
+    The usual advice to enable failover is replaced, because a failover could break the cluster. If other members stay up
+    (`others_stay`), the outcome NEEDS_PERSON becomes UNKNOWN. `peers` are the cluster's services, and `is_declared` says
+    whether they have the label `swarm.quorum`."""
     for volume in volumes:
         volume.advice = "" if is_declared else f"{_describe_cluster_guess(peers)}; {_DECLARE}"
         if others_stay and volume.outcome == NEEDS_PERSON:

@@ -65,8 +65,9 @@ def forecast(
 ) -> Forecast:
     """Simulates the scenario on the whole swarm, and returns the effects on `services`, the worst first.
 
-    The result also has the effects on images and unused volumes, if the caller may see them (`sees(type, name)`). With
-    `is_brief`, it omits the lost images, and the unused volumes that a drain would not move."""
+    The result also has the effects on their domains and volumes, and on the images that they would lack after a failover.
+    Lost images and unused volumes are included if the caller may see them (`sees(type, name)`). With
+    `is_brief`, the result omits the lost images, and the unused volumes that a drain would not move."""
     simulation = Simulation(snapshot, {node.id for node in scenario.nodes}, now, has_quorum=scenario.keeps_quorum)
     (simulation.shut_down if scenario.shuts_down else simulation.run)(scenario.changes)
     data = data_on_lost_nodes(simulation)
@@ -93,9 +94,10 @@ def summarize_forecasts(forecasts: Sequence[Forecast], *, is_note: bool = False)
 
 
 def _describe_worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
-    """Describes the worst effect, ignoring guessed dependencies.
+    """Describes the worst effect, ignoring brief outages that are forecast only because of a guessed dependency.
 
-    Images are ignored too, because each new image is on only one node at first."""
+    With `is_note`, only risks that the user can remove are considered. Images are always ignored, because each new image is
+    on only one node at first."""
 
     def is_relevant(effect: Effect) -> bool:
         return effect.type != "image" and (

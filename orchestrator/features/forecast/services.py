@@ -32,7 +32,7 @@ from orchestrator.features.forecast.volumes import MORE_MANAGERS, data_effects
 def service_effects(
     simulation: Simulation, services: Sequence[types.Service], data: Sequence[NodeData]
 ) -> list[Effect]:
-    """The effects on the services, and on the lost `data` that they need."""
+    """The effects on the services, and on the volumes and host directories in `data` that these services need."""
     before, after = TaskCounter(simulation.before), TaskCounter(simulation.after)
     effects: dict[str, Effect] = {}
     volumes: dict[str, Effect] = {}
@@ -90,13 +90,15 @@ def _set_service_outcome(
 def _set_outcome_without_outage(
     simulation: Simulation, service: types.Service, effect: Effect, volumes: Sequence[Effect]
 ) -> None:
-    """Completes the effect on a service that had a ready task all the time."""
+    """Sets the outcome, reason and advice in `effect` for a service that kept a ready task throughout the simulation.
+
+    In `volumes`, the effects on the service's lost volumes, the outcome NEEDS_PERSON becomes UNKNOWN."""
     if effect.ready_after < effect.ready_before:
         effect.reason = f"it would keep {effect.ready_after} of {effect.ready_before} tasks"
     if volumes:
         effect.outcome, effect.reason = (
             UNKNOWN,
-            "other tasks would stay; its own replication decides whether they suffice",
+            "some tasks would keep running, but data may be lost unless the service replicates it to those tasks",
         )
         for volume in volumes:
             if volume.outcome == NEEDS_PERSON:  # a copy could harm a database that replicates itself
@@ -117,15 +119,18 @@ def _set_outcome_after_replacement(simulation: Simulation, service: types.Servic
     effect.seconds = ceil(round(simulation.outages[service.id], 3))
     for mount in service.spec.task.container.mounts:
         if mount.type == types.MOUNT_TYPE_BIND:
-            effect.outcome, effect.reason = UNKNOWN, f"its new host may have other files in {mount.source}"
+            effect.outcome, effect.reason = (
+                UNKNOWN,
+                f"its bind mount {mount.source} may have different files on the new host",
+            )
 
 
 def _why_no_ready_task(simulation: Simulation, service: types.Service, problem: str) -> tuple[str, str]:
-    """Why the service gets no ready task, and what would prevent that."""
+    """Returns the reason why the service would have no ready task, and advice on how to avoid that outage."""
     if not simulation.has_quorum:
         return "the managers would have no quorum", MORE_MANAGERS
     if image := missing_image(simulation.after, service.spec.task):
-        return f"no other node has its image {image}", f"{swarmctl('status')} says why no second node keeps it"
+        return f"no other node has its image {image}", f"{swarmctl('status')} says why the image has no second copy"
     return problem or "no other node can run it", swarmctl("service explain {}", service.spec.name)
 
 
@@ -155,7 +160,9 @@ def _propagate_effects_to_clients(
 def _known_clients(
     snapshot: Snapshot, dependents: Mapping[str, Sequence[types.Service]], needed: types.Service
 ) -> list[types.Service]:
-    """The services that depend on `needed` or have its address in their settings, also through a job such as a migration."""
+    """The services that depend on `needed` or have its address in their settings.
+
+    If such a client is a job, such as a migration, the services that depend on the job are included too."""
     direct = [*dependents.get(needed.spec.name, ()), *clients_of(snapshot, needed)]
     return [*direct, *(other for each in direct if is_job(each.spec) for other in dependents.get(each.spec.name, ()))]
 

@@ -1,7 +1,7 @@
 """Simulates the loss of nodes: runs the real control loop on a changed snapshot, under a virtual clock, until it is idle.
 
-The simulated agents start and stop tasks, and compare and move volumes, at once. Only a missing image keeps a task from
-starting. But a task that is stopping already may use its whole grace period.
+The simulated agents need no time to start or stop a task, or to compare or move a volume. There are two exceptions: a task
+whose image is missing does not start, and a task that was already stopping may use its whole grace period.
 """
 
 import random
@@ -63,9 +63,9 @@ def _is_up(snapshot: Snapshot, node_id: str) -> bool:
 
 
 def _stop_deadlines_on_other_nodes(snapshot: Snapshot, node_ids: Collection[str]) -> dict[str, float]:
-    """The times by which old tasks on other nodes will have stopped, by task id.
+    """The stop deadlines, by task id, of the tasks that are still stopping on nodes other than `node_ids`.
 
-    Only old tasks of the same replicas as the tasks on `node_ids` are included."""
+    A task is included only if its replica also has a task that should run on one of `node_ids`."""
     return {
         other.id: stop_deadline(snapshot, other)
         for node_id in node_ids
@@ -88,7 +88,8 @@ class _FixedImageHolders(ImageHolders):
 class Simulation:
     """Simulates how the swarm reacts to the loss, drain or reboot of the nodes `node_ids`.
 
-    `before` and `after` are the snapshots before and after the simulation. `began` and `now` are its wall-clock times."""
+    `before` and `after` are the snapshots before and after the simulation. `began` is the wall-clock time at which it
+    starts, and `now` is the time that its virtual clock has reached."""
 
     def __init__(self, before: Snapshot, node_ids: Collection[str], now: float, *, has_quorum: bool) -> None:
         self.before = self.after = before
@@ -120,10 +121,10 @@ class Simulation:
             self._apply_changes(list(self._fail_tasks_with_leases()))
 
     def shut_down(self, marks: Sequence[Change]) -> None:
-        """Simulates a clean shutdown: announces it with `marks`, lets the managers replace the tasks, then marks the nodes
-        down.
+        """Simulates a clean shutdown: applies `marks`, lets the managers replace the tasks, then marks the nodes as down.
 
-        Managers on these nodes still vote while the tasks are replaced."""
+        `marks` are the changes that flag the nodes as shutting down. Managers on these nodes still vote while the tasks are
+        replaced."""
         self._apply_changes(marks)
         self._run_until_idle()
         self.run([change_to_mark_down(self.after.nodes[node_id], self.now) for node_id in self.node_ids])
@@ -213,7 +214,7 @@ class Simulation:
         return []
 
     def _fail_tasks_with_leases(self) -> Iterator[Change]:
-        """Fails the tasks that need a lease, the leader's expiring permission to run.
+        """Yields the changes that mark as failed each task that needs a lease, the leader's expiring permission to run.
 
         Without a leader, agents stop the tasks that must never run twice, and those whose volumes could fail over."""
         for service in self.after.services:

@@ -129,7 +129,7 @@ def _record_lost_writes(simulation: Simulation, effect: Effect, contents_at: Tim
 def _record_writes_missing_from_copy(
     simulation: Simulation, effect: Effect, volume: types.Volume, contents_at: Timestamp
 ) -> None:
-    """Records in `effect` how many seconds of writes a copy of the time `contents_at` lacks.
+    """Records in `effect` how many seconds of writes are missing from a copy that was made at `contents_at`.
 
     Nodes report the time of a copy only every REPORT_INTERVAL seconds. So a copy that is on time is assumed to lack the
     writes of one copy interval, whatever time its report has."""
@@ -160,8 +160,9 @@ def _awaits_first_copy(simulation: Simulation, volume: types.Volume) -> bool:
 
 
 def _checksum_warning(simulation: Simulation, comparison: types.CopyComparison) -> str:
-    """A warning to append to a sentence about a copy, if its checksums differ from the volume's or their comparison is
-    overdue."""
+    """A warning to append to a sentence about a copy.
+
+    Empty unless the copy's checksums differ from the volume's, or the next comparison of the checksums is overdue."""
     return (
         f"; that copy {last_compared(comparison)}"
         if comparison.differing or is_overdue(comparison, simulation.now)
@@ -177,7 +178,9 @@ def _advice_to_fail_over_together(simulation: Simulation, volume: types.Volume, 
     user = min(services_using_volume(before, ahead), key=lambda each: each.spec.name)
     is_apart = nodes_last_using_volume(before, user, name) != {volume.home.node_id}
     if cluster_members_of(before, user.spec) or (is_apart and has_templated_mounts(user.spec.task)):
-        return f"keep data that must match {name} in that service, or in an object store"
+        return (
+            f"if data must be consistent with volume {name}, store it in service {user.spec.name} or in an object store"
+        )
     if is_apart:
         node = node_reference(before, before.nodes[volume.home.node_id])
         return "keep them on one node: " + swarmctl("service move {} {}", user.spec.name, node)

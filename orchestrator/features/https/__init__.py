@@ -1,4 +1,4 @@
-"""Issues and renews the TLS certificates of routes, which lead domains to services. Only the leader writes them.
+"""Issues and renews the TLS certificates of routes, which map domains to services. Only the leader writes certificates.
 
 `issuers` says who signs a domain, `upkeep` which certificates must exist, and `orders` when to check a domain and order its
 certificate. `state` describes a certificate to users. These modules are pure. `keeper` runs their decisions: it signs with

@@ -27,7 +27,7 @@ _SITE = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "swarm site")])
 
 
 def create_missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
-    """Creates the internal CA and the ACME account's key, unless they exist."""
+    """Returns the change that stores a new internal CA and ACME account key, or no change if the swarm has that CA."""
     cluster = require_cluster(snapshot)
     if cluster.site_keys.ca_pem:
         return []

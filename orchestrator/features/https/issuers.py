@@ -1,4 +1,7 @@
-"""Decides who signs a domain: an ACME authority, named by the URL of its directory, or the internal CA. Pure."""
+"""Decides who signs a domain's certificate: an ACME authority, or the swarm's internal CA. Pure.
+
+An *issuer* is the URL of an ACME authority's directory, or `INTERNAL` for the internal CA.
+"""
 
 import ipaddress
 from urllib.parse import urlsplit

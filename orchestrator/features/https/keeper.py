@@ -1,7 +1,8 @@
 """The leader's task that issues and renews the certificates of routes.
 
-It runs the decisions of the modules upkeep.py and orders.py. A *check* tests that a domain leads to this swarm, and an
-*order* asks the ACME authority for a certificate. The ACME client does both in a child process, which takes an `AcmeJob`.
+It carries out the decisions of the modules upkeep.py and orders.py. A *check* tests that a domain's DNS records lead to
+this swarm, and an *order* asks the ACME authority for a certificate. The ACME client does both in a child process, which
+takes an `AcmeJob`.
 """
 
 import asyncio
@@ -45,7 +46,7 @@ type AcmeClient = Callable[
 async def run_acme_client(job: AcmeJob) -> Mapping[str, AcmeResult]:
     """Runs the ACME client for one job in a child process, and returns its results by domain.
 
-    The client's libraries block, and would take memory for as long as the manager runs."""
+    Inside the manager, the client's libraries would block the event loop, and their memory would never be freed."""
     command = python("-m", "orchestrator.features.https.client")
     timeout = ORDER_TIMEOUT if job.order else CHECK_TIMEOUT
     return AcmeResults.FromString((await run(command, stdin=job.SerializeToString(), timeout=timeout)).stdout).domains
@@ -164,14 +165,17 @@ class CertificateKeeper:
     async def _order_certificate(self, job: AcmeJob) -> None:
         for domain, result in (await self._run_job_and_store_results(job, orders.record_order_result)).items():
             if result.HasField("issued"):
-                log.info("got a certificate for %s", domain)
+                log.info("the ACME authority has issued a TLS certificate for %s", domain)
             else:
                 log.warning("the order of a certificate for %s failed: %s", domain, result.problem.problem)
 
     async def _run_job_and_store_results(
         self, job: AcmeJob, apply: Callable[[SiteCertificate, AcmeResult, float], None]
     ) -> Mapping[str, AcmeResult]:
-        """Runs the ACME client, and stores each result with `apply`, unless the domain's issuer has changed meanwhile."""
+        """Runs the ACME client, and returns its results by domain.
+
+        `apply` writes each result into the domain's certificate, which is then stored. A domain whose issuer has changed
+        meanwhile is skipped."""
         try:
             results = await self.client(job) if job.chains else {}
         except SwarmError as error:

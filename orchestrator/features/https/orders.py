@@ -1,8 +1,9 @@
 """Decides when to check a domain and when to order its certificate, and records the results. Pure.
 
 An *order* asks the ACME authority for a certificate. A *check* is our own test that the domain leads to this swarm. A
-domain's first order waits until a fresh check has passed. A renewal that is due goes ahead despite a failed check, because
-the check can be wrong. Checks do not use up the authority's rate limits, so a failed check is repeated within a minute.
+domain's first order waits until a recent check has reached a proxy. A renewal that is due goes ahead despite a failed check,
+because the check can be wrong. Checks do not use up the authority's rate limits, so a failed check is repeated within a
+minute.
 
 A failed order is retried with backoff. Each order is stored before it starts, so the rate limits include it even if the
 leader dies. The next leader then simply orders again.
@@ -58,7 +59,7 @@ _RATE_LIMITS = (
     _RateLimit(
         50,
         WEEK,
-        "new certificates below a registered domain in a week",
+        "new certificates in a week for a registered domain and all its subdomains",
         lambda o: not o.failed and not o.renewal,
         lambda c: c.registered_domain,
         delays_renewals=False,
@@ -120,8 +121,9 @@ def _is_renewal(certificate: SiteCertificate) -> bool:
 
 
 def record_check_result(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
-    """Writes the result of a domain's check into the certificate. If an earlier problem is gone, a failed order becomes due
-    at once."""
+    """Writes the result of a domain's check into the certificate, and renews earlier if the authority suggests that.
+
+    If the previous check had found a problem that is now gone, the backoff after a failed order is reset."""
     certificate.registered_domain = result.registered_domain or certificate.registered_domain
     if result.HasField("problem"):
         _set_problem(certificate.check, result.problem, now)
@@ -152,7 +154,9 @@ def try_to_begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: fl
 
 
 def _rate_limited_until(snapshot: Snapshot, certificate: SiteCertificate, order: SiteOrder) -> tuple[float, str]:
-    """Returns the time from which the rate limits of Let's Encrypt allow the order, and the limit that lasts longest."""
+    """Returns the earliest time at which the rate limits of Let's Encrypt allow the order.
+
+    Also returns a description of the limit that sets this time. For other authorities, returns 0 and ""."""
     held = [(0.0, "")]
     if certificate.wanted_issuer != LETS_ENCRYPT:
         return held[0]
@@ -174,7 +178,9 @@ def _rate_limited_until(snapshot: Snapshot, certificate: SiteCertificate, order:
 
 
 def record_order_result(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
-    """Writes the result of an order into the certificate. A failure keeps the current chain."""
+    """Writes the result of an order into `certificate`.
+
+    After a failure, the current certificate chain and key stay, and the time of the next attempt is set."""
     if result.HasField("issued"):
         install_certificate(certificate, result.issued, certificate.wanted_issuer, now)
         certificate.ClearField("failure")
@@ -206,9 +212,9 @@ def _set_problem(stored: SiteProblem, found: SiteProblem, now: float) -> None:
 
 
 def certificate_in_use(snapshot: Snapshot, domain: str) -> SiteCertificate | None:
-    """Returns the certificate that the swarm has issued for the domain or its wildcard, or None.
+    """Returns the swarm-managed certificate of the domain, or else of its wildcard. Ignores those that no route needs.
 
-    Proxies present that certificate, unless the domain's routes name a secret."""
+    Proxies present that certificate, unless a route of the domain names a secret with the user's own certificate."""
     found = map(snapshot.table(kinds.SITE_CERTIFICATE).by_name, (domain, wildcard_of(domain)))
     return next((each for each in found if each is not None and each.in_use), None)
 
@@ -216,9 +222,10 @@ def certificate_in_use(snapshot: Snapshot, domain: str) -> SiteCertificate | Non
 def changes_to_renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Change]:
     """Returns the changes that make the domain's certificate due for renewal now.
 
-    Raises FailedPrecondition, NotFound, and ResourceExhausted while a rate limit applies."""
+    Raises FailedPrecondition if the swarm was restored and is still on standby, NotFound if it manages no certificate for
+    the domain, and ResourceExhausted while a rate limit delays the next order."""
     if is_on_standby(snapshot.cluster):
-        raise FailedPrecondition(f"{domain} cannot be renewed: {ON_STANDBY}")
+        raise FailedPrecondition(f"the certificate of {domain} cannot be renewed: {ON_STANDBY}")
     stored = certificate_in_use(snapshot, domain)
     if stored is None:
         raise NotFound(
@@ -227,7 +234,9 @@ def changes_to_renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Ch
         )
     if stored.failure.kind == RATE_LIMIT and seconds_of(stored.retry_at) > now:
         until = rfc3339(stored.retry_at.seconds, 0)
-        raise ResourceExhausted(f"{domain} cannot be ordered before {until}: {stored.failure.problem}")
+        raise ResourceExhausted(
+            f"a certificate for {domain} cannot be ordered before {until}: {stored.failure.problem}"
+        )
     changed = copy_of(stored)
     changed.renew_at.CopyFrom(timestamp(now))
     reset_backoff(changed, now)

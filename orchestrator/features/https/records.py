@@ -47,8 +47,9 @@ def managed_dns_names(snapshot: Snapshot) -> Sequence[str]:
 def desired_records(names: Sequence[str], results: Results, known: Collection[str]) -> ProxyRecords:
     """Decides which addresses the DNS records should have, and which they should lose.
 
-    `results` has the last health checks of each proxy, and `known` has all addresses of nodes. If the checks of a proxy
-    are too few or disagree, its record stays as it is."""
+    `results` has the last health checks by proxy address. `known` has the addresses of current and recently removed
+    nodes; those that belong to no proxy lose their records. If the checks of a proxy are too few or disagree, its record
+    stays as it is."""
     healthy = [address for address, last in results.items() if last.count(True) >= RESULTS_TO_DECIDE]
     failed = [address for address, last in results.items() if last.count(False) >= RESULTS_TO_DECIDE]
     others = [address for address in known if address not in results]
@@ -139,9 +140,9 @@ def _new_dns_job(snapshot: Snapshot, records: ProxyRecords) -> AcmeJob:
 
 
 def _is_covered_by_last_update(job: AcmeJob, sent: AcmeJob) -> bool:
-    """Whether the last update, `sent`, already made every change that `job` asks for.
+    """Whether the last update, `sent`, already asked the DNS provider for every change that `job` asks for.
 
-    So a single failed health check causes no call to the provider."""
+    `job` may list fewer addresses than `sent`, so that a single failed health check causes no call to the provider."""
     new, old = job.records, sent.records
     is_same_target = (job.dns_settings, new.names) == (sent.dns_settings, old.names)
     return is_same_target and set(new.healthy) <= set(old.healthy) and set(new.unwanted) <= set(old.unwanted)

@@ -13,14 +13,17 @@ from orchestrator.features.https.keeper import AcmeClient, new_acme_job, run_acm
 async def order_test_certificate(
     snapshot: Snapshot, domain: str, directory: str, client: AcmeClient = run_acme_client
 ) -> SiteProblem:
-    """Checks the domain and orders a test certificate. Returns the problem, which is empty after a success. Raises
-    SwarmError.
+    """Checks the domain and orders a test certificate. Returns the problem, which is empty after a success.
 
-    For Let's Encrypt it uses the staging service, which has separate rate limits."""
+    For Let's Encrypt it uses the staging service, which has separate rate limits. Raises FailedPrecondition if the swarm is
+    on standby or would use its internal CA for the domain, and SwarmError if the ACME client's process fails."""
     if is_on_standby(snapshot.cluster):
         raise FailedPrecondition(ON_STANDBY)
     if default_issuer(domain, directory) == INTERNAL:
-        raise FailedPrecondition(f"no ACME authority signs {domain}; name a public domain, and check --acme-directory")
+        raise FailedPrecondition(
+            f"no ACME authority issues certificates for {domain}, because the name is private or ACME is off in this swarm; "
+            "name a public domain, and check --acme-directory"
+        )
     for order in (False, True):  # our own check explains more than the authority does
         job = new_acme_job(snapshot, STAGING_DIRECTORY if directory == LETS_ENCRYPT else directory, order=order)
         job.chains[domain] = b""

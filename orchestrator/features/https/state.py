@@ -86,7 +86,7 @@ def _state_of_swarm_certificate(certificate: SiteCertificate, now: float) -> Cer
     advice = problem.advice
     if not blames_check:
         if certificate.unchecked_address and problem.kind == ORDER_FAILED:
-            advice = f"remove its AAAA record unless {certificate.unchecked_address} leads to a proxy node"
+            advice = f"remove the domain's AAAA record unless {certificate.unchecked_address} leads to a proxy node"
         sooner = "" if problem.kind == RATE_LIMIT else ", or now with: " + swarmctl("route renew {}", name)
         retry = f"the swarm tries again at {rfc3339(certificate.retry_at.seconds, 0)}{sooner}"
         advice = f"{advice}; {retry}" if advice else retry

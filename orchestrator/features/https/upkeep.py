@@ -58,7 +58,8 @@ def reconcile_certificates(
 def _mark_in_use(certificate: SiteCertificate, issuer: str, settings_digest: str, now: float) -> None:
     """Records that a route needs the certificate, and that `issuer` should sign it.
 
-    A new issuer clears the problems and orders of the old one. New ACME settings allow the next order at once."""
+    If the issuer has changed, the recorded problems and orders are cleared. If the ACME settings have changed, the backoff
+    is reset."""
     if certificate.wanted_issuer != issuer:
         for field in ("check", "failure", "retry_at", "orders"):
             certificate.ClearField(field)
@@ -81,10 +82,11 @@ def _retire_certificate(stored: SiteCertificate, now: float) -> list[Change]:
 
 
 def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, str]:
-    """Maps each domain that needs a certificate to its issuer. A wildcard replaces the domains that it covers.
+    """Maps each domain that needs a certificate to its issuer.
 
-    A wildcard whose own route was removed continues to cover them, because separate orders could exceed the authority's
-    rate limits."""
+    If the swarm has a DNS provider, domains that match a wildcard certificate of the ACME authority share it, and only the
+    wildcard is listed. They keep sharing it after the wildcard's own route is removed, because separate orders could exceed
+    the authority's rate limits."""
     routed = {
         domain: INTERNAL if route.issuer == ROUTE_ISSUER_INTERNAL else default_issuer(domain, directory)
         for domain, route in certificate_routes(snapshot).items()
@@ -129,7 +131,9 @@ def install_certificate(certificate: SiteCertificate, issued: Issued, issuer: st
 
 
 def reset_backoff(certificate: SiteCertificate, now: float) -> None:
-    """Resets the backoff, so that the next order may follow a new check at once. The delay of a rate limit stays."""
+    """Resets the backoff of failed orders, so that the certificate may be ordered as soon as its domain is checked again.
+
+    A delay that a rate limit imposes is not shortened."""
     certificate.failures = 0
     if certificate.failure.kind != RATE_LIMIT or seconds_of(certificate.retry_at) < now:
         certificate.retry_at.CopyFrom(timestamp(now))

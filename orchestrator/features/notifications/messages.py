@@ -24,7 +24,7 @@ _DISCORD_LENGTH, _GOOGLE_CHAT_LENGTH = 2000, 4096  # of a message
 def changes_message(swarm: str, changes: ProblemChanges) -> bytes:
     """Returns the JSON message that reports which problems appeared and which are resolved."""
     lines = [f"{'🔴' if each.severity == 'critical' else '🟠'} {_chat_line(each)}" for each in changes.appeared]
-    lines += [f"🟢 over: {_chat_line(each).partition(': ')[0]}" for each in changes.over]
+    lines += [f"🟢 resolved: {_chat_line(each).partition(': ')[0]}" for each in changes.over]
     if len(lines) > MAX_LINES:
         lines[MAX_LINES:] = [f"… and {len(lines) - MAX_LINES} more: swarmctl status"]
     return text_message(
@@ -75,9 +75,9 @@ def _chat_line(found: Finding | Notice) -> str:
 
 
 def _without_markup(text: str) -> str:
-    """Makes a text harmless for a chat.
+    """Changes the text so that a chat service finds no links, pictures or mentions of users in it.
 
-    Errors come from containers. In a chat they must not become links or pictures, or mention users."""
+    The text may quote a container's error message, which cannot be trusted."""
     printable = "".join(character if character.isprintable() else " " for character in text)
     return _MARKUP.sub("\\g<0>\u200b", printable.replace("<", "‹").replace(">", "›"))
 

@@ -2,9 +2,9 @@
 
 The *receiver* is the server at a webhook's URL, and a *finding* is a problem that `swarmctl status` shows.
 
-Notifications are reconciled, not queued. The store holds the problems that the receiver was notified of. A lasting
-difference from the current findings becomes the next message. So a new leader repeats nothing, a receiver that was down
-gets one message with the current state, and no backlog builds up.
+Notifications are reconciled, not queued. The store holds a *notice* for each problem that the receiver was notified of. A
+lasting difference between the notices and the current findings becomes the next message. So a new leader repeats nothing, a
+receiver that was down gets one message with the current state, and no backlog builds up.
 """
 
 import asyncio
@@ -85,10 +85,10 @@ class Notifier:
         await self.post(url, messages.format_for_receiver(url, message))
 
     async def test(self, url: str, team: str = "") -> str:
-        """Sends a test message to `url`, or to the current receiver of the team or the swarm, and returns the receiver's name.
+        """Sends a test message to `url`, or else to the webhook of the team or the swarm. Returns that URL, redacted.
 
-        If `url` is given and the message arrives, notifications go there from now on. Raises InvalidArgument, NotFound, or
-        FailedPrecondition if the message does not arrive."""
+        If `url` is given and the message arrives, notifications go there from now on. Raises InvalidArgument for an invalid
+        URL, NotFound for an unknown team, and FailedPrecondition if there is no webhook or the message does not arrive."""
         snapshot = self.store.snapshot()
         cluster, owner = require_cluster(snapshot), _webhook_owner(snapshot, team)
         if url:
@@ -98,7 +98,7 @@ class Notifier:
             flag = f" --team {team}" if team else ""
             raise FailedPrecondition(f"no webhook is set for notifications; `swarmctl swarm notify{flag} URL` sets one")
         text = (
-            f"this is a test. Problems{f' of team {team}' if team else ''} are reported here, and when they are over."
+            f"this is a test. Problems{f' of team {team}' if team else ''} are reported here when they begin and end."
         )
         try:
             await self._send(chosen, messages.text_message(cluster.spec.name, [text]))
@@ -111,7 +111,7 @@ class Notifier:
         return webhook.redacted_url(chosen)
 
     async def stop(self, team: str = "") -> None:
-        """Removes the webhook of the team, or of the swarm if `team` is empty. Raises NotFound."""
+        """Removes the webhook of the team, or of the swarm if `team` is empty. Raises NotFound for an unknown team."""
         await self.transactions.update(
             lambda snapshot: _changes_to_set_notifications(_webhook_owner(snapshot, team), None)
         )
@@ -216,7 +216,7 @@ class Notifier:
                 continue
             if not reported and (now - since < LEADERLESS_DELAY or not _should_report_lost_leader(status, node_id)):
                 continue
-            text = "🟢 over: the managers have a leader again" if reported else _no_leader_text(status)
+            text = "🟢 resolved: the managers have a leader again" if reported else _no_leader_text(status)
             try:
                 await self._send(cluster.notifications.url, messages.text_message(cluster.spec.name, [text]))
                 reported = not reported
@@ -227,12 +227,14 @@ class Notifier:
 
 
 def _webhook_owner(snapshot: Snapshot, team: str) -> Owner:
-    """The team of this name, or the cluster for an empty name. Raises NotFound."""
+    """Returns the team of this name, or the cluster for an empty name. Raises NotFound for an unknown team."""
     return find(snapshot, kinds.TEAM, team) if team else require_cluster(snapshot)
 
 
 def _owners_with_webhooks(snapshot: Snapshot) -> dict[str, Owner]:
-    """Returns the teams that have a webhook by name, and the cluster under the empty name if it has one."""
+    """Returns the teams and the cluster, if they have a webhook. The key is the team's name, or "" for the cluster.
+
+    The result is empty while a restored swarm is on standby, because the original swarm may still use the webhooks."""
     if snapshot.cluster is None or is_on_standby(snapshot.cluster):
         return {}
     owners: dict[str, Owner] = {"": snapshot.cluster, **{team.spec.name: team for team in snapshot.teams}}
@@ -261,6 +263,6 @@ def _no_leader_text(status: ConsensusStatus) -> str:
     left = sum(member.reachable for member in voters)
     return (
         f"🔴 the managers have no leader: {left} of {len(voters)} reach each other. Services keep running, "
-        "but nothing is replaced or changed → start the other managers. If they already run, the network may be split; "
-        "run on each: swarmctl status"
+        "but failed tasks are not replaced and the swarm cannot be changed → start the other managers. "
+        "If they already run, the network may be split; run on each: swarmctl status"
     )

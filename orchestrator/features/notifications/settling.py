@@ -42,8 +42,8 @@ class Debouncer:
     def changes(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> ProblemChanges:
         """Returns the problems that are new or resolved, once one of them has been so for `DEBOUNCE_DELAY`.
 
-        The others are included if they have lasted half as long, so that one incident makes one message. `found` has the
-        current problems, and `known` the reported ones. `now` is a monotonic time."""
+        The result then has every problem that has been new or resolved for at least half that delay, so that one incident
+        makes one message. `found` has the current problems, and `known` the reported ones. `now` is a monotonic time."""
         loops = {key for key, finding in found.items() if finding.kind == "crashing"}  # these have lasted already
         self._since = {
             key: self._since.get(key, now - DEBOUNCE_DELAY / 2 if key in loops else now)

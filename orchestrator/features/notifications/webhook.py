@@ -15,7 +15,9 @@ MAX_URL = 2000  # characters
 
 def check_url(url: str) -> None:
     """Raises InvalidArgument unless the URL is valid for a webhook. The error never quotes the URL, which may be secret."""
-    wrong = InvalidArgument("the URL for notifications must be http://HOST[:PORT]/PATH or https://…")
+    wrong = InvalidArgument(
+        f"the URL for notifications must be http://HOST[:PORT]/PATH or https://…, with at most {MAX_URL} characters"
+    )
     try:
         parts = urlsplit(url)
         port = parts.port

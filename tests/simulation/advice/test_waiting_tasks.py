@@ -15,7 +15,10 @@ __all__ = ["user"]
 
 pytestmark = pytest.mark.slow
 
-EMPTIED = "shop_replica names shop_primary in its settings, so if shop_primary starts empty, it may be emptied too"
+EMPTIED = (
+    "shop_replica names shop_primary in its settings, "
+    "so if shop_primary starts empty, it may replicate that and lose its own data"
+)
 FOLLOWS = {"command": ["--replicaof", "primary", "6379"]}
 
 

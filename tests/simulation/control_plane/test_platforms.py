@@ -80,5 +80,5 @@ def test_an_update_to_an_image_that_fits_no_node_leaves_the_old_tasks() -> None:
     world.run(60)
     assert len(world.serving(web)) == 4
     assert {task.status.message for task in world.tasks(web) if not task.node_id} == {
-        "no suitable node: 4 nodes have another platform (linux/amd64; the image has linux/arm64)"
+        "no suitable node: 4 nodes have an unsupported platform (linux/amd64; the image has linux/arm64)"
     }

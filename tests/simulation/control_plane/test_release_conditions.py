@@ -160,7 +160,7 @@ def test_an_expression_that_begins_to_hold_late_extends_the_watch() -> None:
 @pytest.mark.parametrize(
     ("state", "reason"),
     [
-        ({"holds": lambda at: True}, "alert JobsFail of shop_queue was active before the change"),
+        ({"holds": lambda at: True}, "alert JobsFail of shop_queue was already firing before the deployment"),
         ({"answers": False}, "Prometheus did not answer"),
         ({"scrapes": False}, "Prometheus has not scraped all new tasks"),
         ({"metrics": [], "holds": lambda at: False}, "alert JobsFail of shop_queue lacks the metric failed"),
@@ -171,7 +171,7 @@ def test_a_release_that_cannot_be_judged_passes_and_says_so(state: dict[str, Any
     vars(world).update(state)
     release = world.released(shop("B", "failing"))
     assert release.state == stacks.RELEASE_STATE_SERVED
-    assert list(release.warnings) == [f"the release conditions could not judge shop_worker: {reason}"]
+    assert list(release.warnings) == [f"the change to shop_worker was not checked against alerts: {reason}"]
     later = shop("B", "failing")
     later.services[0].alerts[0].summary = "Jobs fail."
     assert not world.released(later).warnings
@@ -182,7 +182,7 @@ def test_without_monitoring_a_release_does_not_wait() -> None:
     world.deploy(shop("B"))
     world.run(SECOND_SCRAPE)
     assert list(world.releases[-1].warnings) == [
-        "the release conditions could not judge shop_worker: monitoring is off"
+        "the change to shop_worker was not checked against alerts: monitoring is off"
     ]
 
 

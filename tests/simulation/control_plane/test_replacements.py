@@ -121,7 +121,7 @@ def _only_place(spec: ServiceSpec) -> None:
     [
         (_host_port, "uses the host port already"),
         (_memory, "has too little memory (3 GiB wanted, 1 GiB free)"),
-        (_only_place, "has the maximum of replicas (1)"),
+        (_only_place, "has reached the limit of replicas per node (1)"),
     ],
 )
 def test_a_successor_that_needs_its_predecessors_place_starts_second(

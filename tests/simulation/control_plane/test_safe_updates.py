@@ -269,7 +269,7 @@ def test_an_update_fails_if_its_task_does_not_stay_ready() -> None:
 
 def test_a_port_that_a_loose_sidecar_may_have_opened_is_not_expected() -> None:
     shop = Shop({"publish": ["80:80"]}, {"network": ["container:web"], "label": [f"{STACK_LABEL}=b"]})
-    assert "uses its network" in shop.release("next")
+    assert "shares its network namespace" in shop.release("next")
     shop.settle()
     assert [task.HasField("expected") for task in shop.serving(shop.web)] == [False]
 

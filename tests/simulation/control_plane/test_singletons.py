@@ -140,7 +140,7 @@ def test_a_canary_is_refused_and_settings_without_their_effect_are_named() -> No
     spec.name = "beat"
     update = changes.update_service(world.snapshot, service, spec, service.meta.version, ids=world.new_id)
     assert update.warnings == [
-        "service beat is a singleton in each of its slots; for one task in the whole swarm, give it one replica"
+        "service beat is a singleton, but still runs one task per replica; for one task in the whole swarm, give it one replica"
     ]
     with pytest.raises(FailedPrecondition, match="a canary would run beside it"):
         turn_update_into_canary(

@@ -1,4 +1,4 @@
-"""Compares the checksums of copies with those of their volumes, so that damage is found whatever caused it.
+"""Compares the checksums of each volume with those of its copies on other nodes, to find corrupted files.
 
 `sender` runs on the node that uses the volume (its primary node), and `receiver` on the node with the copy. `leftovers`
 compares the old contents that a move or failover has left behind. `schedule` runs one comparison at a time. None of

@@ -23,7 +23,7 @@ class OldFilesComparison:
     """One comparison of a volume's `old` contents, which a move or failover left behind, with the `successor` that
     replaced them.
 
-    `if_same` is called if all files with the same mtime in both also have the same bytes."""
+    `if_same` is called at the end, unless some file has the same mtime in both directories but different bytes."""
 
     volume: str
     old: Path

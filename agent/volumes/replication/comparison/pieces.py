@@ -46,15 +46,15 @@ class PieceChecksum(NamedTuple):
 class PieceIterator:
     """Iterates over the 64 KiB pieces of all files below `root`, from the piece `start` on, sorted by path.
 
-    It keeps no file open, and the tree may change meanwhile. It leaves out the remaining pieces of the files in
-    `skipped`."""
+    It keeps no file open, and the tree may change meanwhile. Once a file's path is in `skipped`, it leaves out that
+    file's remaining pieces."""
 
     def __init__(self, root: Path, start: Piece, skipped: Container[bytes] = ()) -> None:
         self._root, self._start, self._skipped = root, start, skipped
         self._pieces = self._pieces_below(b"")
 
     def next_batch(self) -> list[Piece]:
-        """Returns the next batch of pieces, which is empty at the end. After an error, the walk must not be used
+        """Returns the next batch of pieces, which is empty at the end. After an error, the iterator must not be used
         again."""
         with Tree(str(self._root)) as self._tree:
             return list(islice(self._pieces, BATCH))
@@ -77,7 +77,7 @@ class PieceIterator:
                     yield Piece(path, offset)
 
     def _remaining_names(self, directory: bytes) -> list[bytes]:
-        """The directory's names from the walk's start on, in reverse order."""
+        """Returns the names in the directory in descending order, without those whose paths sort before the piece `start`."""
         above = join(directory, b"")
         first = self._start.path.removeprefix(above).split(b"/")[0] if self._start.path.startswith(above) else b""
         return sorted((name for name in self._tree.names(directory) if name >= first), reverse=True)
@@ -93,7 +93,7 @@ class PieceIterator:
 def read_checksums(root: Path, pieces: Iterable[Piece], *, cached: bool = False) -> list[PieceChecksum]:
     """Reads the pieces, and returns their checksums in the same order.
 
-    It bypasses the page cache, so that it evicts nothing of the containers. With `cached`, it reads through the cache,
+    It bypasses the page cache, so that the containers' data stays cached. With `cached`, it reads through the cache,
     as other programs do."""
     found: list[PieceChecksum] = []
     with Tree(str(root)) as tree:

@@ -65,11 +65,15 @@ class ChecksumResponder:
             try:
                 found = await in_own_thread(lambda: read_checksums(tree, pieces), READ_TIMEOUT)
             except (OSError, RuntimeError) as error:  # the latter if the host has no thread left
-                raise InternalError(f"the copy in {tree} cannot be read: {str(error) or 'its disk hangs'}") from error
+                raise InternalError(
+                    f"the copy of the volume {request.volume} in {tree} cannot be read: {str(error) or 'its disk hangs'}"
+                ) from error
         return ChecksumResponse(checksums=[each.checksum for each in found])
 
     async def update(self, request: UpdateComparisonRequest) -> ComparisonRecord:
-        """Stores the primary node's record of a comparison, and prepares the repairs that it asks for. Do not cancel it."""
+        """Stores a comparison's progress and result, and prepares the repairs that the request asks for.
+
+        Returns the stored record. The caller must not cancel this coroutine."""
         _check_paths_inside_volume((*request.set_aside, *request.send_again))
         copies, name, record = self.store.copies, request.volume, request.record
         record.DiscardUnknownFields()
@@ -85,8 +89,10 @@ class ChecksumResponder:
         return copies.comparison_record(name)
 
     async def _prepare_repairs(self, request: UpdateComparisonRequest) -> None:
-        """Saves the copy's versions of the files that differ as a new volume, and makes the next rsync send those files
-        again."""
+        """Saves this copy's files that `set_aside` lists as a new volume, within the size limit, and makes the next rsync send
+        the files in `send_again`.
+
+        With `drop_spares`, it also removes the older versions of large files that this node keeps to speed up replication."""
         name, trees, result = request.volume, self._require_file_trees(request.volume), request.record.result
         if request.set_aside:
             kept = await asyncio.to_thread(self.store.volumes_saved_before_repair, name)
@@ -104,8 +110,8 @@ class ChecksumResponder:
                         self.store.keep_as_volume, aside, content, {DIFFERING_LABEL: "true"}
                     )
                     log.warning(
-                        "some files of this node's copy differ from the volume %s and will be overwritten; "
-                        "in case the volume has the damaged ones, they were saved in the volume %s",
+                        "some files in this node's copy of the volume %s differ from the originals and will be overwritten; "
+                        "because the originals may be the damaged ones, the copy's files were saved in the volume %s",
                         name,
                         aside,
                     )

@@ -43,7 +43,7 @@ NEVER = float("inf")
 
 
 class ComparisonJob(Protocol):
-    """A comparison that runs in steps: of a copy with its volume, or of old contents with those that replaced them."""
+    """A comparison that runs in steps. It compares a copy with its volume, or a volume's old files with their replacements."""
 
     volume: str
     is_urgent: bool
@@ -79,8 +79,8 @@ class ComparisonScheduler:
     # ---------------------------------------------------------------------------------------------------------- copies
 
     def update_volumes(self, volumes: Iterable[Volume]) -> None:
-        """Drops the comparisons of volumes and copies that are gone or replaced, and gives priority to those that a move
-        waits for.
+        """Drops the comparisons whose volume or copy is gone or was replaced. Marks a comparison as urgent if the volume is
+        moving to the node with its copy.
 
         Call this with the volumes whose primary node is this one, whenever they may have changed."""
         self._volumes = {each.id: each for each in volumes if not each.home.conflict}
@@ -114,8 +114,8 @@ class ComparisonScheduler:
     async def after_round(
         self, volume: Volume, targets: Mapping[str, CopyTarget], made: RoundResult, began: float
     ) -> None:
-        """Lets each comparison of the volume recheck its mismatches after the round `made`. New copies get a
-        comparison.
+        """Lets each comparison of the volume recheck its mismatches after a round of replication, whose result is `made`.
+        Creates a comparison for each copy that has none yet.
 
         Call this before the volume's next round. `began` is the monotonic time at which the round began. The call can
         be cancelled."""
@@ -161,8 +161,8 @@ class ComparisonScheduler:
     async def schedule_old_file_comparisons(self) -> None:
         """Schedules a checksum comparison for the old files of each volume that a move or failover has left on this node.
 
-        They are compared once with the files that replaced them. That is repeated if the old files change, or if this
-        node's copy has passed another comparison with the volume. Call this regularly."""
+        The old files are compared with the files that replaced them. They are compared again only if they change, or if this
+        node's copy of the volume has passed another comparison with the volume. Call this regularly."""
         store = self.store
         wanted = {aside: (name, store.path(name), self._remove_duplicate) for aside, name in store.duplicates.items()}
         states: dict[str, object] = dict.fromkeys(wanted)
@@ -182,7 +182,8 @@ class ComparisonScheduler:
     def _old_files_with_verified_copy(self) -> Iterable[tuple[VolumeMetadata, object]]:
         """Finds the volumes for which this node has both old contents and a newer, verified copy.
 
-        Returns the metadata of each, with a value that changes if the old contents must be compared again."""
+        A copy is verified if its last comparison with the volume ended without differences. Returns the metadata of each
+        volume's old contents, with a value that changes when they must be compared again."""
         found = []
         for about in self.store.metadata_of_own_volumes():
             if is_left_behind(about) and not about.compared:
@@ -200,8 +201,9 @@ class ComparisonScheduler:
         self.store.swarm.changed()
 
     async def _remove_duplicate(self, aside: str) -> None:
-        """Removes the volume `aside`, whose files a comparison has found in the volume that replaced it, unless it was
-        used since."""
+        """Removes the volume `aside`, which holds old files that a comparison has shown to be redundant.
+
+        It keeps that volume if a container uses it, or may have written to it."""
         self.store.duplicates.pop(aside, None)
         if self.store.history.read(aside) is None:  # or a container may have written to it
             with suppress(InUse, NotFound):

@@ -13,8 +13,8 @@ after the next round:
 The receiver saves its versions of the wrong files as a new volume, and the next round sends them again. Their pieces stay
 suspects until they match.
 
-A move cannot wait until a busy file has been read in freezes. At the first piece that does not match, its scan leaves the rest
-of that file to rsync, which compares it whole in the next round.
+Reading all busy pieces of a file can take many freezes, which is too slow while the volume moves to another node. So during a
+move, the scan skips the rest of a file after its first mismatch, and rsync compares the whole file in the next round.
 """
 
 import asyncio
@@ -95,7 +95,7 @@ class ChecksumComparison:
     """Compares the checksums of one copy with those of its volume, every six days, until either node restarts.
 
     The first comparison begins at once, because a crash may have damaged files. If `record` shows an unfinished
-    comparison, that one ends first. The methods raise SwarmError and OSError. All can be cancelled, and repeated."""
+    comparison, that one is completed first. The methods raise SwarmError and OSError. Each can be cancelled and repeated."""
 
     volume: str
     generation: int
@@ -213,10 +213,10 @@ class ChecksumComparison:
 
     @asynccontextmanager
     async def reading_during_freeze(self) -> AsyncIterator[None]:
-        """Reads the checksums of constantly changing parts of files, at the start and the end of the block.
+        """Reads the checksums of the busy pieces at the start and the end of the `with` block.
 
-        Containers are frozen meanwhile, so the copy that is made in the block must match them. A failed read never fails
-        the replication."""
+        Containers are frozen meanwhile, so the copy that is made in the block must match those checksums. A failed read
+        never fails the replication."""
         self._frozen, self._freezes = {}, self._freezes + 1
         is_only = self._freezes == 1  # or it is not known which freeze the copy shows
         first = await self._checksums_within_time_limit(
@@ -286,7 +286,9 @@ class ChecksumComparison:
         return left
 
     def _record_with_differences(self, new: Sequence[bytes], differing: int) -> ComparisonRecord:
-        """A copy of `record` that counts the `new` wrong files. `differing` is how many files are wrong now in total."""
+        """Returns a copy of `record` that includes the newly found wrong files `new`, and logs a warning if there are any.
+
+        `differing` is the total number of files that are wrong now."""
         record = deepcopy(self.record)
         result = record.result
         result.differing = differing

@@ -22,5 +22,5 @@ _STOPPED = Stopped()
 
 
 def mode_of(service: Service) -> Mode:
-    """The mode of a service."""
+    """The mode that the service's spec names, or `Stopped` while the service is stopped."""
     return _STOPPED if service.stopped else _MODES[mode_name(service.spec)]

@@ -3,7 +3,7 @@
 A node is suitable if it meets the constraints, can run the image, is not drained and has not left the swarm. A paused node
 keeps its task but gets no new one. If a node is down, its slot stays, and the task continues when the node returns.
 
-An update that excludes a task's node keeps that task until the new spec has found a node. A host that is renamed, and
+If an update excludes a task's node, that task stays until a new task has found a node. A host that is renamed, and
 so no longer meets a hostname constraint, keeps its task too, but gets no new one.
 """
 
@@ -73,9 +73,9 @@ class Global(Mode):
         return SlotArrangement(changes, [slot for slot in slots if slot.current and slot.key in running])
 
     def arrange_slots_while_waiting(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
-        """While the service waits for a dependency, keeps its slots on ready nodes, and empties removed or drained ones.
+        """While the service waits for a dependency, keeps its slots on ready nodes and stops tasks on removed or drained nodes.
 
-        A task on a node that is gone, drained or down gets no successor, which would be on the same node."""
+        A task on a node that is removed, drained or down is not replaced, because the new task would be on the same node."""
         go, stay = [], []
         for slot in slots:
             node = view.snapshot.nodes.get(str(slot.key))
@@ -91,7 +91,9 @@ def _count_ready_nodes(snapshot: Snapshot, node_ids: Iterable[str]) -> int:
 
 
 def _stop_slots(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
-    """Stops the tasks of these slots. A task on a drained node keeps running while too many other tasks do not serve."""
+    """Stops the tasks of these slots.
+
+    A task on a drained node keeps running while too many of the service's other tasks are unavailable."""
     disruptions = DisruptionBudget(view, view.keys, view.idle)
     has_quorum = forms_quorum(view.snapshot, view.service)
     return [
@@ -123,7 +125,9 @@ def nodes_keeping_old_tasks(snapshot: Snapshot, service: Service) -> set[str]:
 
 
 def _renamed_nodes_keeping_tasks(snapshot: Snapshot, service: Service) -> set[str]:
-    """The ids of the nodes that keep a current task, although their hosts were renamed and now break its constraint."""
+    """The ids of the nodes that fail the service's hostname constraint since they were renamed, but keep their task.
+
+    Only a task with the service's current spec is kept."""
     revision = snapshot.revisions.get(service.revision_id)
     if revision is None:
         return set()
@@ -213,5 +217,7 @@ def _is_drained_or_has_left(node: Node) -> bool:
 
 
 def _should_node_have_task(node: Node, used: Collection[SlotKey]) -> bool:
-    """Whether a suitable node should have a task now. `used` contains the nodes that have one."""
+    """Whether a suitable node should have a task now: it must be ready, and if it is paused, it must have a task already.
+
+    `used` contains the ids of the nodes that have a task."""
     return node.status.state == NODE_STATE_READY and (node.spec.availability != AVAILABILITY_PAUSE or node.id in used)

@@ -2,9 +2,9 @@
 
 A *run* is one execution of a job; `controllers.runs` starts them. Each run has its own slots. A slot is done when one of
 its tasks is COMPLETE. Until then, failed tasks are restarted according to the restart policy. A run ends when every slot is
-done or is no longer restarted. A change of the job's spec starts a new run instead of a rolling update. If the job has a
-schedule, the current run continues. Its running tasks stay, and tasks that start later have the new spec. So a change can
-repair a run.
+done or is no longer restarted. A change of the job's spec starts a new run instead of a rolling update. But if the job has a
+schedule, a change starts no run. The current run keeps its running tasks, and its later tasks have the new spec. So a
+corrected spec can let a failing run succeed.
 """
 
 from abc import abstractmethod
@@ -100,7 +100,9 @@ class JobMode(Mode):
     def _advance_run(
         self, view: ServiceView, run: JobRun, slots: dict[JobSlotId, Slot], stay: list[Slot]
     ) -> Iterator[Change]:
-        """Stops surplus tasks, creates missing ones, and adds the active slots to `stay`."""
+        """Stops the run's surplus tasks, creates missing ones, and replaces outdated ones that have no node yet.
+
+        Appends the other slots that may still complete to `stay`. If the run has timed out, this only stops its tasks."""
         if run.timed_out:
             yield from _stop_tasks(slots.values())
             return

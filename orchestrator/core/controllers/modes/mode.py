@@ -41,12 +41,14 @@ class Mode(ABC):
 
     @abstractmethod
     def arrange_slots(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
-        """Adds or removes slots to reach the desired number. `slots` contains those that the round looks at."""
+        """Adds or removes slots to reach the desired number.
+
+        `slots` may be a subset: the service's slots that this round of the control loop has to check."""
 
     def arrange_slots_while_waiting(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
-        """Decides the slots while the service waits for a dependency, instead of `arrange_slots`.
+        """Called instead of `arrange_slots` while the service waits for a dependency.
 
-        The service's tasks keep running, but a job starts no task."""
+        By default, no slot is added or removed. Existing tasks keep running, and a job starts no task."""
         return SlotArrangement([], list(slots) if self.updates_slots else [])
 
     def has_reached_goal(self, task: Task) -> bool:

@@ -1,9 +1,11 @@
 """Replicated services have as many slots as their spec says, or as autoscaling has chosen.
 
-New slots get the lowest free numbers. A slot whose task is still stopping is not free. But a service with data waits for it,
-because another slot would not find that data. Scaling down first stops tasks that do not run, then tasks in the zones and on
-the nodes with the most tasks of the service (`scheduler.spread`), then the highest slot numbers. A service with volumes always
-stops the highest slots, because the lowest have its oldest data.
+New slots get the lowest free numbers, and skip a number whose old task is still stopping. But a service with data waits until
+that task has stopped, because a task with another number would not find the slot's data.
+
+Scaling down first stops tasks that are not healthy, then tasks in the zones and on the nodes with the most tasks of the service
+(`scheduler.spread`), then the highest slot numbers. A service with local data always stops the highest slots, because the
+lowest have its oldest data.
 
 An *ordered* service changes one slot at a time. It adds a slot only when all lower ones are ready. It scales down from the
 highest slot, and each must have stopped before the next one does.
@@ -74,7 +76,9 @@ def _do_slots_have_local_data(view: ServiceView) -> bool:
 
 
 def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lacking: int) -> SlotArrangement:
-    """Creates tasks for `lacking` more slots, with the lowest free numbers. A slot whose old task is stopping waits."""
+    """Creates tasks for `lacking` more slots, with the lowest free numbers.
+
+    A number whose old task is still stopping is either skipped, or gets its new task in a later round."""
     stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
     if not _waits_to_reuse_slot_numbers(view):
         busy |= {slot.key for slot in slots if slot.leaving and not _may_stopping_task_leave_data(view, slot)}

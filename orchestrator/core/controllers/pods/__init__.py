@@ -1,5 +1,5 @@
-"""Runs a service and its sidecars as one unit. `queries.pods` says which services do, and what their tasks store.
+"""Runs a main service and its sidecars as one unit, a *pod*. `queries.pods` says which services form a pod.
 
-* `tasks`: gives each task of the main service its sidecars, and keeps its list of them.
-* `updates`: one update for the whole pod. The main service carries it out, and the statuses of the sidecars follow.
+* `tasks`: runs one task of each sidecar beside each task of the main service, and lists the sidecars in `Task.sidecars`.
+* `updates`: updates the whole pod with the main service's settings, and keeps the sidecars' update statuses in step.
 """

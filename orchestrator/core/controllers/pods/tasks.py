@@ -1,11 +1,11 @@
 """Gives each task of a pod's main service one task of each sidecar.
 
 A *pod* is a main service and its sidecars. A sidecar task's *partner* is the main task that it runs beside. The sidecar is
-created when its partner has a node, starts when the partner may, and stops with it. If it exits, it restarts in the same
-pod, by its own restart policy.
+created when its partner has a node, starts when the partner is allowed to start, and stops with the partner. If the sidecar
+exits, its own restart policy decides whether it restarts beside the same partner.
 
 A sidecar that is added to a running pod, or that already ran before the services formed a pod, is listed in
-`Task.sidecars` only once it is healthy. So it causes neither a restart nor an outage.
+`Task.sidecars` only once it is healthy. So adding a sidecar neither restarts the partner nor interrupts its traffic.
 """
 
 from collections.abc import Iterator

@@ -3,12 +3,12 @@
 A *group* is a set of volumes on one node that must move together. An `Owner` names a slot by service id and number.
 
 * Every volume that may move (`volumes.departures`) leaves a drained node that is up, whenever a target has room for its tasks.
-* A task's volumes move if its constraints exclude their node, or if they are on several nodes. But no other slot may
-  use that data. A directory of the host never moves, so the volumes of its slot move to that host.
+* A task's volumes move if its constraints exclude their node, or if they are on several nodes. They stay if another slot
+  uses them. A directory of the host never moves, so the volumes of its slot move to that host.
 * If a task's node is full and its volumes are empty, they move to a node with room. That can happen after
   `volume promote --empty`.
 
-The volumes that tasks use all begin to move at once, so that their targets keep room for them. The node itself limits
+The volumes that tasks use all begin to move at once, so that their targets keep room for them. The source node limits
 how many it sends at a time. Volumes that no task needs are queued, and only MAX_IDLE_MOVES groups of them move at a
 time.
 """
@@ -56,7 +56,7 @@ from orchestrator.core.volumes.targets import MoveTargets
 from orchestrator.core.volumes.users import Owner, VolumeSlotIndex
 
 MAX_IDLE_MOVES = 8  # groups that leave one node at a time, if no task needs them
-STEP = "the controller of drains"
+STEP = "the controller that starts automatic volume moves"
 
 
 def may_affect_volume_moves(change: ObjectChange, *, is_blocked: bool) -> bool:
@@ -168,8 +168,8 @@ class VolumeEvictions:
     def _move_volumes_off_drained_node(self, node: Node) -> None:
         """Begins to move the volumes off a drained node.
 
-        Volumes that no service mounts are examined only when the queue reaches them, because a node may have
-        hundreds."""
+        A node may have hundreds of volumes that no service mounts. Their groups and targets are computed only while fewer
+        than `max_idle_moves` groups without tasks are moving."""
         left = {used.name for used in node.description.used_volumes if used.left_behind}
         gone = {name for name in left if _has_other_primary_node(self.snapshot, name, node)}
         names = [name for name in volume_names_on(self.snapshot, self._users, node) if name not in gone]
@@ -184,8 +184,8 @@ class VolumeEvictions:
     def _move_given_volumes_off_node(self, node: Node, names: Sequence[str], room: int) -> int:
         """Begins to move these volumes off a drained node.
 
-        `room` is how many groups of volumes that no task needs may still begin to move. Returns what is left of that
-        number."""
+        `room` limits the moves of idle groups, that is, of volumes that no task needs. Returns `room` minus the idle groups
+        among these volumes that are now moving, except those whose transfer reports a problem."""
         waiting = []
         for group, causes in groups_with_stay_causes(self.snapshot, self._users, node, names):
             moves = [moving_volume(self.snapshot, name, node) for name in group.names]
@@ -236,9 +236,10 @@ class VolumeEvictions:
     def _gather_volumes_on_one_node(
         self, groups: Sequence[MoveGroup], staying: Sequence[Node], allowed: Collection[str]
     ) -> None:
-        """Moves the groups of volumes to one node. It prefers an `allowed` node that already has one of them.
+        """Begins to move the groups of volumes to one node, preferably an `allowed` node that already has one of the groups.
 
-        The nodes in `staying` have data that cannot move. So nothing moves if any of them is not the chosen node."""
+        `staying` lists the nodes with data that cannot move. If there are any, the groups move only if all that data is on
+        a single allowed node, which is then the target."""
         anchor = next((node for node in (*staying, *(group.node for group in groups)) if node.id in allowed), None)
         if any(node is not anchor for node in staying):
             self.is_blocked = True
@@ -288,7 +289,7 @@ def _awaits_data(task: Task) -> bool:
 
 
 def _nodes_if_all_ready(snapshot: Snapshot, node_ids: Collection[str]) -> list[Node]:
-    """These nodes in the order of their ids, or none if one of them is not ready."""
+    """The nodes with these ids, sorted by id. Empty if any of them is missing or not ready."""
     nodes = filter(None, map(snapshot.nodes.get, sorted(node_ids)))
     ready = [node for node in nodes if node.status.state == NODE_STATE_READY]
     return ready if len(ready) == len(node_ids) else []

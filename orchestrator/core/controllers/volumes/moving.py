@@ -1,14 +1,14 @@
 """Carries out the move of a volume. Pure.
 
-A volume's *primary* is the node whose files are in use. A move has these steps:
+A volume's *primary* is the node whose copy of the volume the tasks use. A move has these steps:
 
 1. The target node (`next_node_id`) gets a copy while the tasks run.
 2. The primary compares the checksums of that copy with its own. It skips this if it shuts down, or if it is *unfit*,
    that is, its disk or tunnels do not work.
-3. If the target still has room for the tasks, they stop (`leaving_since`), those with long grace periods first (`stopping`).
+3. If the target still has room for the tasks, they stop (`leaving_since`). Long grace periods go first (see `stopping`).
    Meanwhile the primary's *lease*, its permission to run them, is still renewed (`keeps_lease`), unless the node is lost
    or unfit.
-4. The primary sends the rest. When the target reports a complete copy (`settled`), it becomes the primary.
+4. The primary sends the last changes. When the target reports a complete copy (`settled`), it becomes the primary.
 
 If anything fails before that, the old primary stays, and the tasks start there again. A move survives if either node
 misses its heartbeats for a short time.
@@ -64,8 +64,9 @@ def silent_target_awaited_until(snapshot: Snapshot, volume: Volume, node: Node, 
 
 
 def cancel_moves_to_full_nodes(snapshot: Snapshot) -> list[Change]:
-    """Cancels the moves of volumes that are about to stop their tasks, if the target nodes no longer have room for
-    them."""
+    """Cancels each move whose target node no longer has room for the volumes' tasks.
+
+    A move is checked only after its checksums have been compared, and before its tasks begin to stop."""
     due: dict[tuple[str, str], list[str]] = {}
     for volume in snapshot.volumes:
         home = volume.home
@@ -155,10 +156,10 @@ def _copy_reported_labels(volume: Volume, node: Node) -> None:
 
 
 def _must_tasks_of_volumes_keep_serving(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
-    """Whether the tasks of these volumes must keep serving for now, because other slots are out of service.
+    """Whether the tasks of these volumes must keep serving for now, because too many other replicas are unavailable.
 
-    This applies in a drain, when constraints exclude the node, and to tasks that need a majority to work, as in etcd. Other
-    moves do not wait."""
+    A move waits for other replicas only in three cases: the node is drained, constraints exclude the node, or the tasks need
+    a majority to work, as in etcd."""
     is_drain = node.spec.availability == AVAILABILITY_DRAIN
     is_evicted = is_drain or not all(_meets_constraints_of_services(snapshot, volume, node) for volume in volumes)
     return any(
@@ -229,7 +230,9 @@ def _finish_move(
 
 
 def _has_recent_copy(node: Node, target: Node, volume: Volume, now: float) -> bool:
-    """Whether the target has a recent copy, so that little is left to send."""
+    """Whether the target has a recent copy, or has all the data that can be sent while the tasks run.
+
+    False if the primary `node` reports that its last transfer failed."""
     held, recent = volume_report_of(target, volume), max_recent_copy_age(volume)
     is_recent = held.generation == volume.home.generation and seconds_of(held.contents_at) > now - recent
     own = volume_report_of(node, volume)

@@ -1,13 +1,13 @@
 """Decides in each round which node is the primary node of each volume (`Volume.home`).
 
-The *primary* node is the one whose files of the volume are in use. The first primary is the node that has the current
-files, or else the node of the first task (`volumes.first_primary_node`).
+The *primary* node is the one whose copy of the volume the tasks use. The first primary is the node that has the volume's
+current data, or else the node of the first task (`volumes.first_primary_node`).
 Later the primary changes in one of these ways:
 
 * **A move** (`moving`). A user begins it, or a drain or a constraint does (`evictions`).
 * **A lost primary** (`volumes.failover`).
-* **A conflict.** Another node or a backup has newer or diverged files (`volumes.contents`). Nothing happens until the
-  operator chooses which files to use (`volumes.promotion`).
+* **A conflict.** Another node or a backup has a newer or diverged copy (`volumes.contents`). The primary stays until the
+  operator chooses which copy to use (`volumes.promotion`).
 
 A lost primary's *lease*, its permission to run the volume's tasks, must expire before another node takes over. The leader
 times that with its monotonic clock, from the moment when it first sees `leaving_since` without `keeps_lease` in the store.
@@ -80,7 +80,7 @@ class VolumePrimaries:
             return Decision()
         before = snapshot
         changes: list[Change] = []
-        with faults.guard("the patterns of volumes"):
+        with faults.guard("the controller that applies volume name patterns"):
             declared = apply_patterns(snapshot, new_id)
             snapshot, changes = snapshot.with_changes(declared) if declared else snapshot, declared
         with faults.guard(VOLUMES_STEP):

@@ -17,9 +17,14 @@ from orchestrator.core.volumes.users import VolumeSlotIndex
 def best_target_node(snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGroup, rooms: FreeResources) -> Node | None:
     """The node to which a group of volumes should move, or None if no node may get it.
 
-    A group is a set of volumes that must move together. It prefers the node that has the other volumes of the same tasks,
-    then the one with the fewest other replicas of these services or of their quorum (as in etcd), then the one with the
-    newest copy, and then the one with the fewest volumes."""
+    A group is a set of volumes that must move together. In order of importance, the best node:
+
+    1. has other volumes of the tasks that use the group;
+    2. runs the fewest other replicas of those tasks' services, or other members of their quorum (as in etcd);
+    3. has the newest copy;
+    4. can run the services of the other volumes that fail over together with these;
+    5. is already chosen to keep a copy;
+    6. has the fewest volumes."""
     targets, leaving = (
         MoveTargets(snapshot, users, group, rooms),
         [(user.service.id, user.slot) for user in group.users],
@@ -52,7 +57,7 @@ def best_target_node(snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGrou
 
 
 def _nodes_with_slot_volumes(snapshot: Snapshot, users: VolumeSlotIndex, group: MoveGroup) -> set[str]:
-    """The nodes where the volumes of the group's slots are, or will be."""
+    """The nodes that hold any volume of a slot that uses the group. For a moving volume, this is its target node."""
     found = set()
     for user in group.users:
         for name in users.volume_names_of_slot(*user.owner):

@@ -1,7 +1,7 @@
 """Decides in which order the tasks of a moving volume stop, and how long they may take. Pure.
 
 A worker may need minutes to finish its job. So services with long grace periods stop first, the longest one first, while the
-others keep serving and the volume is still copied. Databases stop with the rest, because the others need them.
+others keep serving and the volume is still copied. Databases never stop early, because other services need them.
 """
 
 from collections.abc import Iterator, Sequence
@@ -33,14 +33,16 @@ def services_to_stop_first(snapshot: Snapshot, volumes: Sequence[Volume]) -> lis
 
 
 def max_seconds_to_stop(snapshot: Snapshot, volume: Volume) -> float:
-    """The seconds in which the volume's remaining tasks stop. Connections and processes each get the grace period."""
+    """The longest time in seconds that the volume's remaining tasks may take to stop.
+
+    A task gets its grace period twice: once for its connections to close, and once for its process to exit."""
     return CLEAN_UP + 2 * max(
         (_grace_period_of(snapshot, task) for task in _tasks_using_volumes(snapshot, [volume])), default=0.0
     )
 
 
 def _tasks_using_volumes(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[Task]:
-    """The tasks that may use one of the volumes now."""
+    """The assigned tasks on the volumes' primary node that mount one of the volumes and have not exited."""
     ids = {volume.id for volume in volumes}
     for task in snapshot.tasks.on_node(volumes[0].home.node_id):
         revision = snapshot.revisions.get(task.revision_id)

@@ -1,7 +1,7 @@
 """The changes that one batch of store events makes to the assignments of all nodes. Pure.
 
 A node's *assignments* are the objects that its agent must hold. Each agent's session picks the parts for its node.
-`Fragments` are serialized changes, by the key of the object. An *index* numbers the entries of the Raft log.
+`Fragments` maps each object's key to its serialized change. An *index* numbers the entries of the Raft log.
 """
 
 from dataclasses import dataclass, field
@@ -38,8 +38,8 @@ class AssignmentDiff:
     def nodes_that_must_acknowledge(self) -> set[str] | None:
         """The nodes whose endpoint table or proxy may change, and which must acknowledge `index`. None means all nodes.
 
-        A node may hold only a sample of a large service's endpoints, and only the manager with its session knows which.
-        If a change does not affect that sample, this manager acknowledges on behalf of the node.
+        A node may hold just a sample of a large service's endpoints. Only the manager with its session knows that sample.
+        If a change does not affect that sample, the manager with the session acknowledges on behalf of the node.
         """
         if self.all_must_acknowledge:
             return None

@@ -1,14 +1,16 @@
 """Derives what other nodes must know to reach a task, a service or a node.
 
-These are an endpoint for each network of a task, a service's name and virtual IP, and a peer for each end of a tunnel.
+For a task, they get an endpoint on each of its networks. For a service, they get its name and virtual IP. For a node, they
+get a *peer*: the addresses with which to open a tunnel to it.
 A task *serves* while it may get new connections.
 An endpoint exists as long as its task has addresses and a node and has not ended. So other nodes can set it up before
 the task starts, and keep it while the task drains. Routes and published ports lead to it only while `serving` is set. A
 stopping task does not serve, unless it is the last one of its service and a successor is prepared (`EndpointPhase.leaving`).
-Likewise, a task serves only while no other one does if its node has a broken disk or tunnels, or sends no heartbeats.
+If a node has a broken disk or tunnels, or sends no heartbeats, its tasks serve only while no other task of their service does.
 
 While no task of a service serves, its names and virtual IP lead to the endpoints that are `starting`. Some programs must reach
-themselves or each other to become healthy. So these endpoints also come before those on a silent node, which may be dead.
+themselves or each other to become healthy. Starting endpoints are also preferred to those on a node that sends no heartbeats,
+which may be dead.
 
 All functions are pure.
 """

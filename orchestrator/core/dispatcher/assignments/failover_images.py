@@ -69,7 +69,9 @@ class FailoverImageTracker:
         return sent
 
     def _update_failover_volumes(self, snapshot: Snapshot, touched: _ChangedIds) -> Iterator[str]:
-        """Yields the services that may use a changed volume which has or had `failover`."""
+        """Records which of the changed volumes have `failover`.
+
+        Yields the ids of the services that may use a changed volume which has or had that setting."""
         for volume_id in touched.get(kinds.VOLUME, ()):
             name, volume = self._volumes.pop(volume_id, ""), snapshot.volumes.get(volume_id)
             if volume is not None and has_failover(volume):

@@ -19,7 +19,7 @@ SHORTEST_PREFIX = 16  # a host that holds samples has kernel entries for every a
 
 
 class LargeServiceThreshold(NamedTuple):
-    """The limits above which a service is large. The swarm must have more nodes, and the service more tasks, than this."""
+    """A service is large if the swarm has more than `nodes` nodes and the service has more than `tasks` tasks."""
 
     nodes: int = 100
     tasks: int = 64
@@ -32,7 +32,11 @@ class LargeServiceThreshold(NamedTuple):
         if nodes.isdecimal() and tasks.isdecimal():
             return cls(int(nodes), int(tasks))
         if text:
-            log.warning("%s=%s is ignored; write it as NODES,TASKS, for example 100,64", VARIABLE, text)
+            log.warning(
+                "the environment variable %s=%s is invalid and ignored; write it as NODES,TASKS, for example 100,64",
+                VARIABLE,
+                text,
+            )
         return cls()
 
     def task_count_if_large(self, snapshot: Snapshot, group: NetworkGroup) -> int:
@@ -54,7 +58,7 @@ class LargeServiceThreshold(NamedTuple):
 def _task_count_in_spec(snapshot: Snapshot, service_id: str) -> int:
     """The number of tasks that the service's spec asks for, or 0 if the spec does not say.
 
-    With this number, most large services are treated as large from their first task on.
+    Because this number is known in advance, most large services are recognized as soon as their first task exists.
     """
     service = snapshot.services.get(service_id)
     if service is None:

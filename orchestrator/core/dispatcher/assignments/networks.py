@@ -66,7 +66,7 @@ class NetworkEndpoints:
         self._change_common_section(network_id, wire.service_key(network_id, service_id), fragment)
 
     def put_endpoint(self, endpoint: dispatcher.Endpoint, node_id: str, *, named: bool) -> None:
-        """Adds or replaces an endpoint. `named` says that it has another hostname than its task's name."""
+        """Adds or replaces an endpoint. `named` says that its hostname differs from its task's name."""
         network_id = endpoint.network_id
         key = wire.endpoint_key(network_id, endpoint.task_id)
         group, change = self._put_into_group(

@@ -1,7 +1,7 @@
 """Tracks the proxy nodes and what they hold: settings, and the routes with their certificates, secrets and logins.
 
-All proxy nodes hold the same objects, so each is serialized once. Secrets are counted in `ObjectsNeededByNodes`, because a
-task of the node may use them as well. A drained node stays a proxy node, because DNS still names it. Pure.
+All proxy nodes hold the same objects, so each is serialized once. References to secrets go into `ObjectsNeededByNodes`,
+because a task of the node may use them too. A drained node stays a proxy node, because DNS still names it. Pure.
 
 A *proxy node* runs the reverse proxy for HTTP and HTTPS. A *route* leads from a domain and path to a service. A *clone* is a
 copy of a stack, its *original*.
@@ -99,7 +99,8 @@ class ProxyAssignments:
     def _find_proxy_nodes(self, snapshot: Snapshot, cluster: types.Cluster, node_ids: list[str]) -> dict[str, bool]:
         """Maps node ids to whether the node is a proxy node now.
 
-        The result covers `node_ids`, or all nodes if the swarm's choice of proxies has changed.
+        The keys are `node_ids`, plus all other nodes if the swarm's proxy settings have changed. It also records which
+        proxy nodes are up.
         """
         if (selection := (cluster.spec.proxy, cluster.named_proxies)) != self._selection:
             self._selection, node_ids = selection, [*node_ids, *snapshot.nodes.ids()]
@@ -112,7 +113,11 @@ class ProxyAssignments:
         return is_selected
 
     def _affected_services(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Collection[str]:
-        """The services that changed, or that got or lost a revision."""
+        """The ids of the services whose routes may have changed.
+
+        These are the services that changed or that got or lost a revision. Clones are added if any service or secret changed,
+        and the web console if the swarm's settings or a secret changed.
+        """
         service_ids = dict.fromkeys(touched.get(kinds.SERVICE, ()))
         if service_ids or kinds.SECRET in touched:
             service_ids.update(dict.fromkeys(self._clones))

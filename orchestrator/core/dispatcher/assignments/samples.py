@@ -3,12 +3,12 @@
 A *group* is the endpoints of one service on one network (see `networks`). A *reader* is an agent's session.
 An endpoint *serves* while its task may get new connections.
 
-A session gets the whole group if its agent wants it. Otherwise it gets a *sample*: its node's
-own endpoints and a few random serving ones of other nodes. So virtual IPs and published ports work before the agent
-asks. If one of these ceases to serve, the same message brings another. A change therefore reaches only a few sessions.
+A session gets the whole group if its agent asks for it. Otherwise it gets a *sample*: its node's own endpoints, and a few
+*backends*, which are random serving endpoints of other nodes. So virtual IPs and published ports work before the agent asks.
+If a backend stops serving, the message that removes it also brings a new one. A change thus reaches only a few sessions.
 
-The first tasks that serve would be in all samples. So samples have one backend until half of the group serves, and
-they are drawn again whenever the number of serving tasks has multiplied.
+The first tasks that serve must not end up in all samples. So a sample has only one backend until half of the group serves.
+From then on, all samples are drawn again whenever the number of serving tasks has grown more than `GROWTH` times.
 
 During a session, an agent loses an endpoint only together with a new store index. The agent's acknowledgement of this index
 then proves that it no longer uses the endpoint, and a stopping task waits for that. Pure.
@@ -181,7 +181,7 @@ class EndpointSamples:
     def register_session(self, reader: SampleReader, network_ids: Iterable[str], held: Digests) -> list[bytes]:
         """Registers a session, and returns the endpoints of large services that it gets on these networks.
 
-        `held` has the digests of what its agent holds already.
+        `held` has the digests of the assignments that the session's agent holds already.
         """
         self.forget_session(reader)
         self._readers.setdefault(reader.node_id, []).append(reader)
@@ -210,8 +210,8 @@ class EndpointSamples:
     def set_wanted_large_services(self, reader: SampleReader, names: set[str]) -> Fragments:
         """Records the large services whose endpoints the session wants in full, and returns the newly wanted endpoints.
 
-        A service that is no longer wanted shrinks to a sample at its next change. Names on networks that the session's
-        node is not on are ignored.
+        A service that is no longer wanted shrinks to a sample at its next change. `names` are names of groups. A group is
+        ignored if the session's node is not on its network.
         """
         reader.wanted = names
         fragments: Fragments = {}

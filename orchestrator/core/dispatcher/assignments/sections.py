@@ -26,7 +26,10 @@ class SharedSection:
         self._packed: list[bytes] | None = None
 
     def put(self, key: wire.Key, fragment: bytes | None) -> bytes | None:
-        """Stores the fragment, or removes the key if it is None. Returns what nodes must get, if anything changed."""
+        """Stores the fragment, or removes the key if the fragment is None.
+
+        Returns the serialized change to send to the nodes, or None if the section is unchanged.
+        """
         if self.fragments.get(key) == fragment:
             return None
         self._digest, self._packed = b"", None
@@ -37,7 +40,7 @@ class SharedSection:
         return fragment
 
     def fragments_to_send(self, held: Digests) -> Iterable[bytes]:
-        """The section's serialized objects, for an agent that gets all its assignments anew.
+        """The section's serialized objects, for a message that replaces all objects that an agent holds.
 
         If the agent's digest in `held` is current, the result only tells the agent to keep the section.
         """
@@ -52,7 +55,7 @@ class SharedSection:
         return self._packed
 
     def fragments_to_send_without(self, key: wire.Key, held: Digests) -> Iterable[bytes]:
-        """The section's serialized objects except `key`. Only one node gets these, so they are not compressed."""
+        """Like `fragments_to_send`, but omits the object with `key`. Only one node gets the result, so it is not compressed."""
         others = self.fragments.copy()
         others.pop(key, None)
         if self.name in held and held[self.name] == digest(others.values()):

@@ -1,12 +1,12 @@
-"""Tracks the assigned tasks: what their nodes need for them, their endpoints, and the updates for their agents.
+"""Tracks the tasks that are assigned to nodes, and derives their endpoints and the updates for their agents. Pure.
 
-Each task has a small record of what it added to the assignments, so that a change can undo this. Most status reports
-change neither the task's *phase* (starting, serving, stopping) nor anything that its agent gets, so they cause no
-further work. Pure.
+A small record for each task lists the networks and other stored objects that the task uses, so that they can be released when
+the task changes or is removed. It also has the task's *phase*: starting, serving (it gets connections) or stopping. Most status
+reports leave the phase unchanged and need not be sent to the agent, so they cause no further work.
 
-A service's last task gets connections until it exits. Without another task, taking it out of the load balancing early would
-only refuse connections that it could still serve. If that task ignores its stop signal, the outage would include the whole
-grace period.
+While a service's last task is being replaced, it gets connections until it exits or another task serves. Taking it out of the
+load balancing earlier would only refuse connections that it could still serve. If the task ignored its stop signal, that outage
+would last for the whole grace period.
 """
 
 import sys
@@ -119,9 +119,10 @@ class TaskRecords:
             diff.begin_serving = {key: id_ for key, id_ in diff.begin_serving.items() if self._tallies[id_].starting}
 
     def _update_leaving_endpoints(self, snapshot: Snapshot) -> None:
-        """Decides whether the tasks keep getting connections that are stopping, or whose node is faulty or sends no heartbeats.
+        """Decides for each changed service whether its *leaving* tasks still get connections, and updates their endpoints.
 
-        They keep getting them if no other task of their service can take connections, and another one is on its way.
+        A task is leaving if it could take connections, but is stopping, or its node is faulty or sends no heartbeats. It gets
+        connections only while no other task of its service serves, and another task is expected to.
         """
         for service_id, tally in self._counted.items():
             serve_on = tally.coming > 0 and tally.serving == 0
@@ -224,7 +225,7 @@ class TaskRecords:
                 self._endpoints.put_endpoint(endpoint, record.node_id, named=named)
 
     def _objects_used_by(self, snapshot: Snapshot, task: types.Task, phase: EndpointPhase) -> _UsedObjects:
-        """The objects that the task needs on its node. An ended task needs only its revision (its version of the spec)."""
+        """The objects that the task needs on its node. An ended task needs only its revision of the service's spec."""
         service_id, revision_id, attachments = task.service_id, task.revision_id, task.attachments
         networks = tuple([one.network_id for one in attachments[:]]) if attachments and phase.placed else ()
         key = service_id, revision_id, networks, phase.placed
@@ -265,8 +266,8 @@ def _intern_used_objects(uses: _UsedObjects) -> _UsedObjects:
 def _must_send_to_agent(old: types.Task, new: types.Task, phase: EndpointPhase) -> bool:
     """Whether the task's agent must be told of the change from `old` to `new`. `phase` is that of `new`.
 
-    A new version or status alone is not sent, because the agent reports the status itself. The end of a task is sent:
-    another component may have written it, and the task's ports are then free.
+    A change of only the metadata or the status is not sent, because the agent reports the status itself. A change to a final
+    state is sent all the same: a manager may have set that state, and the task's ports are then free.
     """
     if not phase.placed and old.status.state != new.status.state:
         return True

@@ -1,13 +1,13 @@
-"""Computes what each node must hold, and what changes for it when the store changes.
+"""Computes which objects each node's agent must hold, and which updates it must get when the store changes.
 
 A node's *assignments* are:
 
 * the node's tasks that are not removed yet, and the objects that they need (`task_records`), for example revisions and
   networks;
 * the networks of the node's standalone containers;
-* the volumes of which it has the files in use, or a copy (`volumes`);
+* the volumes of which the node has the primary copy or another copy (`volumes`);
 * the images that the node stores for the swarm, because they are in no registry;
-* the names of the images that it needs after a failover to one of these copies (`failover_images`);
+* the names of the images that the node would need if one of these volumes failed over to it (`failover_images`);
 * on proxy nodes, the routes with their certificates and secrets (`proxies`);
 * the ingress network;
 * all endpoints and services on these networks, but only a few endpoints of each very large service (`samples`);
@@ -18,7 +18,7 @@ A node's *assignments* are:
 sessions share the bytes. `apply` turns a batch of store events into one `AssignmentDiff`, and each session picks its parts.
 So a change costs in proportion to the number of nodes that it affects.
 
-If an object causes an exception, the nodes keep its previous version (`Faults`). They always get their tasks.
+If processing an object raises an exception, the nodes keep its previous version (`Faults`), and still get their tasks.
 
 This module does no I/O. Each manager process has one instance, which the dispatcher updates.
 """
@@ -158,10 +158,10 @@ class AssignmentTracker:
     def all_assignments_of(
         self, node_id: str, held: Digests | None = None, reader: SampleReader | None = None
     ) -> list[bytes]:
-        """All assignments of the node, serialized. `held` has the digests of what its agent holds already.
+        """All assignments of the node, serialized. `held` has the digests of the sets of objects that its agent already holds.
 
-        The endpoints of large services are included only if a session is given as `reader`. This also registers the session,
-        so that later diffs have its changes until `samples.forget_session` is called.
+        Endpoints of very large services are included only if `reader`, which identifies a session, is given. The session is
+        then registered, so that later diffs include the changes of these endpoints until `samples.forget_session` is called.
         """
         network_ids, held = sorted(self.networks_of(node_id)), held or {}
         fragments = self.samples.register_session(reader, network_ids, held) if reader is not None else []
@@ -260,7 +260,7 @@ class AssignmentTracker:
         self._needs.remove_references(node_id, [(kinds.NETWORK, network_id) for network_id, _ in before - after])
 
     def _update_volume_nodes(self, volume_ids: Iterable[str], node_ids: Iterable[str]) -> None:
-        """Updates which nodes must know the changed volumes, and the volumes that the changed nodes report."""
+        """Reassigns to nodes the changed volumes, and the volumes that the changed nodes began or ceased to report."""
         for volume_id, (before, after) in self._volume_places.update_locations(
             self.snapshot, volume_ids, node_ids
         ).items():
@@ -295,7 +295,7 @@ class AssignmentTracker:
     # --------------------------------------------------------------------------------------------- filling the diff
 
     def _send_changed_object(self, key: Key, diff: AssignmentDiff) -> None:
-        """Sends a changed or removed object to the nodes that hold it."""
+        """Adds a changed or removed object to `diff`, for the nodes that hold the object."""
         holders = self._needs.nodes_needing(key)
         if holders:
             _add_to_diff({wire_key(key): serialize_stored_object(self.snapshot, key)}, holders, diff)
@@ -327,9 +327,9 @@ class AssignmentTracker:
         return self._needs.nodes_needing((kinds.NETWORK, network_id))
 
     def _send_needed_objects(self, diff: AssignmentDiff) -> NetworkJoinsAndLeaves:
-        """Sends each node the objects that it now needs, and removes those that it no longer needs.
+        """Adds to `diff` the objects that each node newly needs, and the removal of those that it no longer needs.
 
-        A network is added and removed together with its endpoints and services.
+        A network is added and removed together with its endpoints and services. Returns the nodes that joined or left each one.
         """
         moves = NetworkJoinsAndLeaves()
         for key, began, ceased in self._needs.take_changes():

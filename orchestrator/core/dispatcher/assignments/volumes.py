@@ -1,8 +1,8 @@
-"""Finds the nodes that must know a volume without running a task that uses it.
+"""Finds the nodes whose agents must receive a volume's object, even if they run no task that uses the volume.
 
-These are its *primary node*, whose files are in use, the node that it moves to, the nodes with copies, and every node that
-reports files of it. The nodes that only report files must learn that these are outdated, or that only one container at a time
-may write to the volume.
+These are the volume's *primary node*, which has the copy that tasks use, the node that the volume moves to, the nodes with
+standby copies, and every node that reports a local volume of that name. A node of the last kind must learn that its copy is
+outdated, or that only one container at a time may write to the volume.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,7 +17,7 @@ from orchestrator.core.store.tables import reported_volumes
 
 
 class VolumeLocations:
-    """Tracks which nodes must know each volume. Keep it up to date with `update_locations`."""
+    """Tracks which nodes must receive each volume's object. Keep it up to date with `update_locations`."""
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
@@ -28,7 +28,7 @@ class VolumeLocations:
     def update_locations(
         self, snapshot: Snapshot, volume_ids: Iterable[str], node_ids: Iterable[str]
     ) -> Mapping[str, tuple[frozenset[str], frozenset[str]]]:
-        """Updates the locations for these changed volumes and nodes.
+        """Recomputes which nodes must receive these volumes, and the volumes that these nodes began or ceased to report.
 
         Returns the (old nodes, new nodes) of each volume whose nodes have changed.
         """
@@ -49,7 +49,7 @@ class VolumeLocations:
         return changed
 
     def _update_reported_volumes(self, node: types.Node | None, node_id: str) -> frozenset[str]:
-        """Returns the names of the volumes that the node reports now and did not before, or the reverse."""
+        """Records which volumes the node reports, and returns the names that were added to or removed from its report."""
         before = self._reported.pop(node_id, frozenset())
         after = frozenset(reported_volumes(node)) if node is not None else frozenset()
         if after:

@@ -1,9 +1,9 @@
-"""Serializes assignments so that many sessions can share the bytes.
+"""Serializes *assignments*, the objects that a node's agent must hold, so that many sessions can share the bytes.
 
 A changed endpoint is sent to every node on its network, so it is serialized only once. A *fragment* is one serialized
 field of an `Assignments` message: a changed object, or the key of a removed one. A message to a node is a header
-followed by fragments, wrapped as `ManagerMessage.assignments`. Sets over 3 MiB are split into several messages, and all
-but the last have `more` set.
+followed by fragments, wrapped as `ManagerMessage.assignments`. If the fragments exceed 3 MiB, they are split over several
+messages, and all but the last have `more` set.
 
 The generated protobuf classes can parse this output, and the tests compare the two.
 """
@@ -85,7 +85,7 @@ def generic_object_fragment(message: Message, *, memory_only: bool) -> bytes:
 
 
 def task_fragment(task: types.Task) -> bytes:
-    """Serializes a new or changed task, without the copy that an `AssignedObject` would need."""
+    """Serializes a new or changed task. It is faster than `change_fragment`, because the task is not copied first."""
     return _encode_field(_CHANGE_TAG, _encode_field(_TASK_TAG, task.SerializeToString()))
 
 
@@ -99,7 +99,7 @@ def mesh_fragment(cluster: types.Cluster | None) -> bytes | None:
 
 
 def endpoint_fragment(endpoint: dispatcher.Endpoint) -> bytes:
-    """Serializes a new or changed endpoint, without the copy that an `AssignedObject` would need."""
+    """Serializes a new or changed endpoint. It is faster than `change_fragment`, because the endpoint is not copied first."""
     return _encode_field(_CHANGE_TAG, _encode_field(_ENDPOINT_TAG, endpoint.SerializeToString()))
 
 
@@ -110,7 +110,7 @@ def kept_section_fragment(section: str) -> bytes:
 
 
 def compress_fragments(fragments: Iterable[bytes]) -> list[bytes]:
-    """Compresses the fragments of changed objects into few fragments."""
+    """Compresses the fragments of changed objects. Returns one fragment for each CHUNK_BYTES of input."""
     return [
         _encode_field(_PACKED_TAG, zlib.compress(b"".join(chunk), 1))
         for chunk in _split_by_size(fragments, CHUNK_BYTES)

@@ -1,15 +1,15 @@
 """Decides which nodes are *unfit*: they send heartbeats, but their disk or their tunnels do not work.
 
-A disk is broken if it takes no synced write, and tunnels are broken if they carry no TCP.
+A disk is broken if it cannot complete a synced write. The overlay networks' tunnels are broken if they carry no TCP traffic.
 
 The leader marks an unfit node as down (`nodes`), so the scheduler, endpoints and leases need no rules of their own. The
 node's proxy then fails the health check that floating addresses, DNS records and outer load balancers use. An unfit
 node is *spared*, and stays in service, if it is a proxy and no proxy is fit, or if too many nodes have faults.
 
 Agents report only their own faults, so a node cannot take another one out of service. A report may be stale, and a
-neighbour that does not answer may only lack CPU time. So a fault must last for a few rounds of heartbeats. A round
-needs a heartbeat from the node and, for a fault of tunnels, from two neighbours that it cannot reach. The busier the
-hosts are, the longer that takes.
+neighbour that does not answer may only lack CPU time. So a fault must last for a few rounds of heartbeats. A *round* is
+complete when the leader has received a heartbeat from the node and, for a fault of tunnels, also from two of the neighbours
+that the node cannot reach. The busier the hosts are, the longer a round takes.
 
 Pure. A *verdict* is the decision that a node is unfit. The verdicts are in the store,
 so a new leader only has to count the rounds again.
@@ -157,8 +157,9 @@ class UnfitNodeDetector:
     def _is_fault_too_widespread(self, snapshot: Snapshot, node: Node, now: float) -> bool:
         """Whether the node must stay in service, because its fault may have a cause that other nodes share.
 
-        That is so if more than a third of the live nodes report a fault. For tunnels, it is also so if fewer than WITNESSES
-        of the neighbours that it cannot reach are free of faults themselves.
+        This is assumed if more than a third of the live nodes are faulty. For broken tunnels, it is also assumed if fewer than
+        WITNESSES of the node's unreachable neighbours are free of faults. If the node is already out of service, the result
+        is true only if a third of all nodes precede it in `nodes_out_of_service`.
         """
         taken_out = self.nodes_out_of_service()
         if node.id in taken_out:
@@ -188,8 +189,8 @@ def _can_serve_visitors(proxy: Node) -> bool:
 def _unreachable_neighbours(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
     """The neighbours that the node cannot reach, although their tunnels to it should work.
 
-    A tunnel need not work within TUNNEL_SETTLE_TIME seconds of a node's return, or of a change of the ingress network's
-    encryption.
+    A tunnel is not expected to work for TUNNEL_SETTLE_TIME seconds after either node became ready or the ingress network
+    changed. Nor is it if both nodes are behind NAT, or if a node lacks the keys or the address for the tunnel.
     """
     ingress = snapshot.networks.ingress()
     if ingress is None or now < seconds_of(ingress.meta.updated_at) + TUNNEL_SETTLE_TIME:

@@ -2,12 +2,14 @@
 
 It decides which session of a node is the active one, which nodes are alive, and which reports are written to the store. It also
 computes the *watermark*: the log index up to which all live nodes have applied the changes of endpoints. Pure modules make
-these decisions (`registry`, `liveness`, `fitness`, `statuses`, `nodes`, `watermark`). This module feeds them and carries out
-the results. A *relay* is the stream on which a follower passes on the reports of its sessions. A *lease* lets a node keep
+these decisions (`registry`, `liveness`, `fitness`, `statuses`, `nodes`, `watermark`). This module gives them the agents'
+reports and carries out their decisions.
+
+A *relay* is the stream on which a follower passes on the reports of its sessions. A *lease* lets a node keep
 running a task that must never run twice. A node is *unfit* if it sends heartbeats, but its disk or its tunnels are broken.
 
-Each term that this manager leads has its own instance. A new leader inherits no knowledge from the previous one: the
-managers announce their sessions to it.
+A new `LeaderSide` is created for each Raft term in which this manager leads. It inherits no state from the previous leader, so
+all managers announce their sessions to it.
 """
 
 import asyncio
@@ -176,8 +178,9 @@ class LeaderSide:
     def register_session(
         self, node_id: str, session_id: str, hello: dispatcher.SessionHello, *, via: str, resumed: bool
     ) -> None:
-        """Makes a new session the node's active one, or ends it if it is outdated or its agent is too old.
+        """Makes a new session the node's active one, ends the previous one, and marks the node as ready.
 
+        The new session is ended instead if the node has a newer one, if its host is a clone, or if its agent is too old.
         `via` is the id of the manager that holds the session. It is empty for this manager.
         """
         claim = SessionClaim(node_id, session_id, hello.boot_id, hello.boot_counter, via, resumed)
@@ -203,7 +206,7 @@ class LeaderSide:
         self._queue_node_change(node_id, NodeReady(hello.boot_id, hello.description))
 
     def agent_refused(self, node_id: str, version: str, feature_level: int) -> None:
-        """Records the version of an agent that is too old, unless another host has the node's session.
+        """Records the version of an agent that was refused as too old. Does nothing if the node has an active session.
 
         The leader treats the node like an unreachable one: its containers may still run, and it gets no new leases.
         """
@@ -280,7 +283,7 @@ class LeaderSide:
         relay.send_watermark(self._acknowledgements.watermark(self._hub.catch_up_with_store()))
 
     def relay_fell_silent(self, manager_id: str) -> None:
-        """Gives the nodes of a follower that has been silent for a while time to find another manager."""
+        """Extends the heartbeat deadlines of a silent follower's nodes, so that they have time to find another manager."""
         self._liveness.record_lost_follower(manager_id, self._hub.clock.monotonic())
 
     def relay_closed(self, relay: RelayedManager) -> None:
@@ -326,7 +329,7 @@ class LeaderSide:
     async def _check_liveness(self) -> None:
         """Checks in each tick which nodes are down or unfit, and sends the leader's heartbeats to the followers.
 
-        While no node is late and nothing is pending, this loop wakes only for those heartbeats.
+        While no node is late or faulty and no write or acknowledgement is pending, this loop wakes only to send heartbeats.
         """
         nodes, next_beat = None, 0.0
         while True:
@@ -435,7 +438,8 @@ class LeaderSide:
     async def _wait_for_descriptions(self, batch: StatusBatch) -> None:
         """If tasks have ended in this batch, waits for the pending write of their nodes' descriptions.
 
-        A description may say why a task failed, such as a dead plugin. The scheduler needs it to place the replacement.
+        A node's description may show why the task failed, for example that a plugin is down. The scheduler needs to know
+        this before it places the replacement task.
         """
         nodes = {node_id for (_, node_id), status in batch.statuses.items() if status.state > types.TASK_STATE_RUNNING}
         for written in set(filter(None, map(self._descriptions_written.get, nodes))):
@@ -446,7 +450,7 @@ class LeaderSide:
         try:
             await self._transactions.commit_in_parts(changes)
         except SwarmError as error:
-            log.warning("cannot write task statuses, retrying: %s", error)
+            log.warning("cannot save the status of tasks in the Raft log; retrying: %s", error)
             await asyncio.sleep(COMMIT_RETRY_DELAY)
             return False
         return True
@@ -475,7 +479,7 @@ class LeaderSide:
                 self._intents.requeue(intents)
                 self._intents_waiting.set()
                 if not isinstance(error, Conflict):  # on a conflict, decide again at once
-                    log.warning("cannot write the state of nodes, retrying: %s", error)
+                    log.warning("cannot save the status of nodes in the Raft log; retrying: %s", error)
                     await asyncio.sleep(COMMIT_RETRY_DELAY)
             self._is_writing_nodes = False
             written.set()

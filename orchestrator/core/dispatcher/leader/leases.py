@@ -1,7 +1,7 @@
 """Grants nodes the leases for their volumes and tasks (`swarm.specs.scheduling.leases` has the rules).
 
-A *lease* is the permission to keep running a task that must never run twice. Only the leader grants leases. It first makes
-sure that it still leads and knows all that was committed. One check serves all requests that arrived before it began.
+A *lease* is the permission to keep running a task that must never run twice. Only the leader grants leases. It first confirms
+that it is still the leader and has applied all committed log entries. All requests that are waiting share one such check.
 """
 
 import asyncio
@@ -23,9 +23,9 @@ type Reply = Callable[[dispatcher.Leases], None]
 
 
 def volume_ids_to_lease(snapshot: Snapshot, node_id: str) -> Sequence[str]:
-    """The ids of the volumes for which the node gets a lease: those with `failover` whose files in use are on this node.
+    """The ids of the volumes for which the node gets a lease: those with `failover` whose primary copy is on this node.
 
-    A volume that is moving away loses its lease, unless its tasks are still stopping (`keeps_lease`).
+    The node gets no lease for a volume that is moving to another node, unless the volume's tasks are still stopping.
     """
     return sorted(
         volume.id
@@ -44,7 +44,7 @@ def task_ids_to_lease(snapshot: Snapshot, node_id: str) -> Sequence[str]:
 class LeaseGranter:
     """Answers the nodes' lease requests. A node's new request replaces one that still waits.
 
-    `barrier` makes the next read of the store linearizable, within a timeout in seconds. It raises SwarmError.
+    `barrier` makes the next read of the store linearizable, or raises SwarmError if it cannot. It takes a timeout in seconds.
     """
 
     def __init__(self, barrier: Callable[[float], Awaitable[object]], snapshot: Callable[[], Snapshot]) -> None:
@@ -67,7 +67,8 @@ class LeaseGranter:
                 await self._barrier(BARRIER_TIMEOUT)
             except SwarmError as error:
                 log.warning(
-                    "cannot grant leases, because this manager cannot confirm that it still leads; the nodes retry: %s",
+                    "cannot confirm that this manager is still the leader, so it does not renew the leases that nodes "
+                    "need to run singleton tasks and use failover volumes; the nodes will ask again: %s",
                     error,
                 )
                 await asyncio.sleep(RETRY_DELAY)  # the nodes ask again with their next heartbeats

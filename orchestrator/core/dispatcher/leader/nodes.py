@@ -1,7 +1,8 @@
-"""Collects what the dispatcher wants to write about nodes: ready, down, unfit, too old, or a cloned state directory.
+"""Collects the changes of nodes that the leader has yet to write to the store. Pure.
 
-An *intent* is one of these pending changes. The newest intent for each node wins.
-It is written only if it differs from the stored node. Pure.
+Such a pending change is an *intent*. It says that a node is ready, down or *unfit* (its disk or tunnels are broken), that its
+agent is too old, or that two hosts use its state directory. A newer intent replaces the node's older one of the same kind.
+A node is written only if its intents change it.
 """
 
 from collections.abc import Sequence
@@ -96,7 +97,7 @@ class PendingNodeChanges:
     def requeue(self, other: PendingNodeChanges) -> None:
         """Puts back intents that could not be written, unless a node has newer ones.
 
-        Fitness verdicts and refusals are dropped, because their sources repeat them.
+        `FitnessVerdict` and `AgentTooOld` are dropped, because the next check or connection attempt creates them again.
         """
         self._states = {**other._states, **self._states}
         self._clones = {**other._clones, **self._clones}
@@ -189,7 +190,7 @@ def _set_state_from_fitness(node: types.Node) -> None:
     """Marks a node as down if it is unfit (a broken disk or tunnels), and as ready once it is fit again.
 
     An unfit node stays ready if the leader has decided to keep it in service. A node that is down for lack of heartbeats
-    stays marked as unfit, which applies again when the node returns.
+    keeps its `unfit` field, so it is still treated as unfit when its heartbeats resume.
     """
     status = node.status
     if is_out_of_service(node):

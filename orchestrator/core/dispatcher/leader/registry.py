@@ -1,13 +1,13 @@
 """Decides which session is the active one if a node id has several.
 
-An agent increments its boot counter on disk at each start. This gives the rules for two sessions of one node id:
+At each start, an agent gets a new *boot id* and increments its *boot counter* on disk. For two sessions of one node id:
 
 * The higher boot counter belongs to the newer process, which wins.
 * The same boot id means that the same process reconnected, perhaps to another manager. The newer session wins.
 * Two boot ids with the same counter mean that two hosts run copies of one state directory.
 
-The last case may be a restored backup if it happens once. If the two hosts keep replacing each other, it is a clone, and
-the later session is refused with that reason. Pure.
+In the last case the new session wins at first, because a backup may have been restored. If the replaced process connects
+again, both hosts are running, and its session is refused as a clone. Pure.
 """
 
 from dataclasses import dataclass, field
@@ -17,9 +17,10 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 
 @dataclass(frozen=True)
 class SessionClaim:
-    """A session that claims to be its node's active one. `via` is the manager that holds it, or empty for the leader.
+    """A session that claims to be its node's active one.
 
-    `session_id` starts with the time at which the session began, so that old sessions can be ordered.
+    `via` is the id of the follower to which the agent is connected, or empty if it is connected to the leader. `session_id`
+    starts with the time at which the session began, so that a new leader can tell which of two sessions is newer.
     """
 
     node_id: str
@@ -82,7 +83,7 @@ class SessionRegistry:
                 claim,
                 dispatcher.SESSION_END_REASON_CLONED,
                 f"two hosts use copies of the state directory of node {claim.node_id}; "
-                "remove the directory on one of them, and join that host to the swarm as a new node",
+                "on one of them, stop swarmd, remove its state directory, and join the swarm again as a new node",
             )
         older_process = claim.boot_counter < active.boot_counter
         older_session = same_boot and claim.resumed and claim.session_id < active.session_id
@@ -115,7 +116,7 @@ class SessionRegistry:
 
 def _verdict_ending_session(accepted: bool, loser: SessionClaim, same_boot: bool) -> ClaimVerdict:
     if same_boot:  # not a conflict: the agent changed managers, and may reconnect at once
-        return ClaimVerdict(accepted, loser, message=f"the agent of node {loser.node_id} opened another session")
+        return ClaimVerdict(accepted, loser, message=f"node {loser.node_id} has opened a newer connection to a manager")
     return ClaimVerdict(
         accepted,
         loser,

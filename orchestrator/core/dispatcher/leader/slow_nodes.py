@@ -28,8 +28,8 @@ class SlowNodeDetector:
     def find_slow_nodes(self, silent: Iterable[types.Node], now: float = 0.0, period: float = 1.0) -> set[str]:
         """Probes the silent nodes, and returns the ids of those whose agents may still be alive. Call it repeatedly.
 
-        A node is left out only if its last probe failed within FAILURE_TTL, and its agent has announced no restart. A
-        node that answered is probed again after `period` seconds, the others at once.
+        A node is left out only if its last probe failed in the past FAILURE_TTL seconds, and its agent has announced no
+        restart. A node that answered is probed again after `period` seconds, the others at once.
         """
         nodes = {node.id: node for node in silent}
         for node_id in self._probes.keys() - nodes.keys():

@@ -5,8 +5,9 @@ only acknowledges changes that affect it, and the leader finds these nodes from 
 that has acknowledged its last change does not hold the watermark back.
 
 Stopping tasks wait for the watermark, so it must wait for a busy node, but not for a dead one. It ignores a node that
-is behind and has shown no sign of life for 2 s. It also ignores one that has made no progress for 20 s, because that
-one cannot set up its networks. These times are counted in ticks, so they do not advance while the leader is paused.
+is behind and has shown no sign of life for 2 s. It also ignores a node that is behind and has acknowledged nothing
+new for 20 s, because such a node probably cannot set up its networks. These times are counted in ticks (the leader's
+periodic checks), so they do not advance while the leader is paused.
 
 Pure: the leader passes in changes, acknowledgements, signs of life and ticks.
 """
@@ -62,9 +63,9 @@ class AcknowledgementTable:
         self._nodes.pop(node_id, None)
 
     def require_acknowledgement(self, node_ids: Iterable[str], index: int, entries: int = 1) -> None:
-        """Records that these nodes must apply a change of endpoints.
+        """Records that these nodes must acknowledge `index`, because a change of endpoints affects them.
 
-        The change is in one of the last `entries` log entries up to `index`.
+        `entries` is the number of log entries, ending at `index`, that may contain the change.
         """
         for node_id in node_ids:
             progress = self._nodes.get(node_id)

@@ -24,7 +24,7 @@ RATE = (5.0, 30.0)  # reads for one node: a second, and the burst. Its results m
 
 @dataclass(eq=False)
 class _PendingReads:
-    """The pending requests to agents for one command, by the ids that the agents got."""
+    """Tracks the requests of one call of `LocalReads.ask` that the agents have not finished yet."""
 
     found: Callable[[ReadResult], None]
     open: dict[int, tuple[AgentSession, int]] = field(default_factory=dict)  # with the id that the caller chose

@@ -1,7 +1,8 @@
 """Sends read-only requests (*reads*) to agents through their sessions, whichever manager has them.
 
-Only the leader knows which manager has a node's session. So each other manager gets all reads that this one cannot send, and
-skips those of other nodes. A manager that does not answer just adds no results.
+Only the leader knows which manager has a node's session. So this manager passes the reads for nodes without a session
+here to all other managers, and each of them sends the reads for which it has a session. A manager that does not answer
+adds no results.
 """
 
 import asyncio
@@ -37,7 +38,12 @@ def max_nodes_for_direct_calls() -> int:
     """The number of nodes up to which the API calls agents directly, instead of through their sessions."""
     text = os.environ.get(VARIABLE, "")
     if text and not text.isdecimal():
-        log.warning("%s=%s is ignored; write a number of nodes, for example %d", VARIABLE, text, FEW_NODES)
+        log.warning(
+            "the environment variable %s=%s is ignored; set it to a number of nodes, for example %d",
+            VARIABLE,
+            text,
+            FEW_NODES,
+        )
     return int(text) if text.isdecimal() else FEW_NODES
 
 
@@ -65,7 +71,7 @@ class SessionReads(SessionReadsServicer):
     ) -> None:
         """Sends each request to its node through the node's session, and calls `found` with each result.
 
-        It does nothing for at most `few` requests: direct connections serve those better. It implements
+        With `few` requests or fewer it sends nothing, because direct connections serve those better. It implements
         `orchestrator.api.nodes.reads.AskSessions`.
         """
         if len(requests) <= self.few:

@@ -8,8 +8,8 @@
 * statuses in batches, with a few batches in flight at a time.
 
 The leader sends acknowledgements, sessions that must end, its own heartbeats, and the *watermark*: the index up to which
-all live nodes have applied those changes. If the stream breaks, the follower announces everything again on the next one.
-`server` is the leader's end of the stream.
+all live nodes have applied those changes. If the stream breaks, the follower sends its sessions, applied indexes and
+unacknowledged statuses again on the next stream. `server` is the leader's end of the stream.
 
 A busy manager reads only a few messages of a stream each second. So queued messages are bundled.
 """
@@ -158,7 +158,7 @@ class RelayClient:
             await asyncio.sleep(next(delays))
 
     async def _run_one_stream(self) -> None:
-        """Runs one stream until it breaks. Raises Unavailable."""
+        """Opens a stream to the leader, announces all sessions, and relays their reports. Raises Unavailable when it breaks."""
         queue: asyncio.Queue[dispatcher.RelayUp] = asyncio.Queue()
         self._queue, self._responded = queue, asyncio.Event()
         self._send(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id)))
@@ -189,7 +189,7 @@ class RelayClient:
             yield message
 
     async def _send_and_receive(self, call: Any) -> None:
-        """Sends and receives until the stream breaks. Raises Unavailable."""
+        """Sends the agents' reports and handles the leader's messages. Raises Unavailable when the stream ends."""
         try:
             async with asyncio.TaskGroup() as group:
                 self._send_heartbeat()
@@ -224,7 +224,7 @@ class RelayClient:
             if isinstance(refusal, PermissionDenied | NodeRemoved):
                 self._hub.end_sessions_after_demotion()
             return str(refusal)
-        return f"{MAXIMUM_QUEUE} messages were waiting for the leader to read them"
+        return f"the leader reads too slowly: {MAXIMUM_QUEUE} messages were waiting to be sent to it"
 
     def _handle_message(self, message: dispatcher.RelayDown) -> None:
         match message.WhichOneof("message"):
@@ -251,7 +251,7 @@ class RelayClient:
     def _send_heartbeat(self) -> None:
         """Tells the leader which nodes were heard, and schedules the next heartbeat.
 
-        It is sent earlier if a node's heartbeat arrives meanwhile.
+        `heartbeat_received` moves the next heartbeat to an earlier time if a node is heard meanwhile.
         """
         self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
         self._heard.clear()

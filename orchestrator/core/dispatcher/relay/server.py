@@ -78,7 +78,7 @@ class RelayConnection:
 
 
 class RelayServicer(DispatcherRelayServicer):
-    """The gRPC service `DispatcherRelay`. `leader` returns the leader's side, or None if this manager does not lead."""
+    """The gRPC service `DispatcherRelay`. `leader` returns this manager's `LeaderSide`, or None if it is not the leader."""
 
     def __init__(self, hub: Dispatcher, leader: Callable[[], LeaderSide | None]) -> None:
         self._hub = hub
@@ -96,11 +96,11 @@ class RelayServicer(DispatcherRelayServicer):
                 first = await anext(requests)
         except (TimeoutError, StopAsyncIteration) as error:
             raise InvalidArgument(
-                "the follower did not send its first message (hello) in time; connect again"
+                "a manager connected to the leader, but did not identify itself in time; it must connect again"
             ) from error
         manager_id = current_peer().name
         if first.WhichOneof("message") != "hello":
-            raise InvalidArgument("a follower's first message must identify it (hello), but did not; this is a bug")
+            raise InvalidArgument("a manager did not identify itself in its first message to the leader; this is a bug")
         if first.hello.manager_id != manager_id:
             raise PermissionDenied(
                 f"manager {manager_id} may not send reports in the name of manager {first.hello.manager_id}"

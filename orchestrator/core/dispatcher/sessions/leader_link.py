@@ -54,8 +54,9 @@ class LeaderLink(Protocol):
 async def run_until_leadership_changes(
     known: Leadership, work: Coroutine[Any, Any, None] | None, current: Callable[[], Leadership], changed: asyncio.Event
 ) -> None:
-    """Runs `work` until the leader, or its readiness, is no longer that of `known`. Then it cancels `work`.
+    """Runs `work` until the leadership differs from `known`, then cancels `work`.
 
+    It differs if another manager leads, or if this manager leads and its readiness or its term has changed.
     If `work` fails first, its error is raised. If it returns first, this function returns after at most RETRY seconds.
     """
     another = asyncio.create_task(_wait_for_leadership_change(known, current, changed))

@@ -1,6 +1,7 @@
 """Collects and merges the messages for one agent.
 
-The agent's *assignments* are the objects that it must hold. A *read* is a read-only request to the agent.
+The agent's *assignments* are the objects that its node needs, such as tasks and networks.
+A *read* is a read-only request to the agent.
 
 The size of an outbox is bounded:
 
@@ -10,8 +11,8 @@ The size of an outbox is bounded:
 * If more than `LIMIT_BYTES` of changes wait for a slow agent, they are dropped. The agent gets all its assignments
   instead, which are serialized when they can be sent.
 
-`take_messages` returns the messages in a safe order. The start comes first and the end last, and a watermark follows the
-assignments that it refers to.
+`take_messages` returns the messages in a safe order. The message that starts the session comes first, the one that ends it
+comes last, and a watermark follows the assignments that it refers to.
 
 The `SendQueue` decides when an outbox may send. Only reads, and the start and the end of a session, bypass it: nothing can be
 merged with them, and users or a manager that shuts down cannot wait.
@@ -33,8 +34,8 @@ type SerializeAllAssignments = Callable[[], tuple[int, int, Sequence[bytes]]]  #
 class Outbox:
     """Collects and merges the messages for one agent.
 
-    `complete` serializes all of the agent's assignments from the current state. `enqueue(outbox, urgent)` asks for a call
-    of `allow_sending`."""
+    `complete` serializes all of the agent's assignments from the current state. `enqueue(outbox, urgent)` puts the outbox
+    into the `SendQueue`; the dispatcher calls `allow_sending` when its turn comes."""
 
     def __init__(
         self, start: dispatcher.SessionStart, complete: SerializeAllAssignments, enqueue: Callable[[Outbox, bool], None]
@@ -90,8 +91,8 @@ class Outbox:
     def queue_watermark(self, index: int, *, urgent: bool = True) -> None:
         """Queues the watermark: the index up to which all live nodes have applied the changes of endpoints.
 
-        The agent only waits for the index of a change that it got. So nothing is queued if an earlier watermark covered
-        all its changes.
+        The agent only waits for the index of a change that it got. So nothing is queued if the last watermark that was sent
+        has already reached the index of the agent's newest change.
         """
         if self._complete or self._sent_watermark < self._position[1]:
             self._watermark = max(self._watermark, index)
@@ -117,7 +118,7 @@ class Outbox:
             self.allow_sending()
 
     def end_session(self, reason: dispatcher.SessionEndReason.ValueType, message: str) -> None:
-        """Ends the session. The agent gets only the first reason that was given, and no queued message."""
+        """Ends the session without sending the queued messages. If called several times, the agent gets the first reason."""
         if self._end is None:
             self._end = dispatcher.SessionEnd(reason=reason, message=message)
         self.allow_sending()

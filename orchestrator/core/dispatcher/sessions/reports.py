@@ -20,7 +20,10 @@ _CONTAINER_ID = re.compile("[0-9a-f]{64}")
 
 
 def check_hello(hello: dispatcher.SessionHello) -> None:
-    """Raises InvalidArgument if the agent's first message (its *hello*) is malformed or too large."""
+    """Shortens the node's description in the agent's first message (its *hello*), in place.
+
+    Raises InvalidArgument if the message is malformed or still too large.
+    """
     if not 0 < len(hello.boot_id) <= MAX_WORD:
         raise InvalidArgument(
             f"the agent's first message must have a boot id of 1 to {MAX_WORD} characters; this is a bug"
@@ -29,7 +32,10 @@ def check_hello(hello: dispatcher.SessionHello) -> None:
 
 
 def shorten_and_check_description(description: types.NodeDescription) -> None:
-    """Shortens a node's description in place. Raises InvalidArgument if it is malformed or still too large."""
+    """Shortens a node's description in place, and removes the volumes whose names are invalid.
+
+    Raises InvalidArgument if the description is malformed or still too large.
+    """
     description.CopyFrom(fit_description(description))
     _drop_invalid_volumes(description)
     if description.ByteSize() > MAX_DESCRIPTION_BYTES:
@@ -58,7 +64,7 @@ def shorten_and_check_description(description: types.NodeDescription) -> None:
 def _drop_invalid_volumes(description: types.NodeDescription) -> None:
     """Removes the reported volumes whose names are invalid.
 
-    The managers may send a reported name to other nodes, for a move or a copy, and these use it in a file path."""
+    The managers may send a reported name to other nodes, to move or copy the volume, and those nodes use it in a file path."""
     for reports in (description.used_volumes, description.volumes, description.contents):
         for position in reversed(range(len(reports))):
             if not may_be_volume_name(reports[position].name):
@@ -72,18 +78,18 @@ def _displayed_texts(description: types.NodeDescription) -> Iterator[tuple[str, 
     yield "system", f"{description.os} {description.architecture}"
     yield "kernel version", description.kernel
     yield "version", description.engine_version
-    yield "repair", description.last_repair.reason
+    yield "reason for the last network repair", description.last_repair.reason
     yield "fault", description.fault.detail
     for driver in description.volume_drivers:
         yield "volume driver", f"{driver.name} {driver.error}"
     for path in description.closed_paths:
-        yield "closed path", path.error
+        yield "error about a connection to another node", path.error
     for failure in description.failed_fetches:
-        yield "failed fetch", failure.error
+        yield "error about an image download", failure.error
     for task in description.closed_tasks:
         yield "listening address", " ".join(each.address for each in task.listeners)
     for report in description.limit_reports:
-        yield "limit", f"{report.refused} {report.volume}"
+        yield "report about a refused connection or a full volume", f"{report.refused} {report.volume}"
     for key, value in description.engine_labels.items():
         yield "label", f"{key}={value}"
     for request in description.attachments:

@@ -6,7 +6,8 @@ called *rounds*:
 
 * **Urgent** messages all leave in the next round. It starts at once, unless the manager has exceeded `RATE`.
 * **Bulk** messages join a round every `BULK_INTERVAL`. During a large deployment (`throttle`) they wait for its end,
-  so that most sessions need only one message. But the fewer they are, the sooner they leave, and always after `MAX_BULK_WAIT`.
+  so that most sessions need only one message. The fewer sessions are waiting, the shorter that wait is, and it never exceeds
+  `MAX_BULK_WAIT`.
 
 The worst delay until its round starts is therefore:
 
@@ -59,7 +60,8 @@ class SendQueue[K: Hashable]:
     def throttle(self, now: float) -> None:
         """Holds back messages that are not urgent for THROTTLE_TIMEOUT seconds.
 
-        Call this for each part of a large deployment. More will follow, so later messages carry more tasks.
+        Call this for each store change that belongs to a large deployment. More changes will follow, and holding the messages
+        back lets them be merged.
         """
         self._throttled_until = now + THROTTLE_TIMEOUT
 

@@ -2,7 +2,7 @@
 
 One part is the same for all sessions: the managers, the certificate authority, the registry credentials, the plugins, the
 firewall settings and the heartbeat period. It is built once for each batch of store events. The other part is the session's
-own node, as it is stored. Pure.
+own node object, without its metadata and most of its description and status. This module does no I/O.
 """
 
 from swarm.basics.clock import duration, seconds_of

@@ -1,9 +1,11 @@
 """Queues the task statuses that agents report until they are committed.
 
-Only the newest status of a task matters, so `StatusQueue` keeps one for each task and node: a node that
-reports on the task of another must not displace the real status. For each reporter it also keeps the
-sequence number to acknowledge after the commit. A reporter is a session or, on the leader, a follower's relay. The
-queue survives a change of leadership: statuses that were taken but not committed return to it. Pure.
+Only the newest status of a task matters, so `StatusQueue` keeps one status for each pair of task and reporting node. The node
+is part of the key so that a false report from another node cannot displace the real status.
+
+For each reporter, the queue also keeps the sequence number to acknowledge after the commit. A reporter is a session or, on the
+leader, a follower's relay. The queue survives a change of leadership: statuses that were taken but not committed return to it.
+This module does no I/O.
 """
 
 from collections.abc import Iterable

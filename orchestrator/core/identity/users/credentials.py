@@ -54,7 +54,7 @@ def user_of_credential(snapshot: Snapshot, credential: Credential | None, now: f
 
 
 def verify_token(snapshot: Snapshot, token: str, now: float) -> tuple[User, Credential]:
-    """The valid credential that has this token, with its user. Raises Unauthenticated."""
+    """Returns the token's user and credential. Raises Unauthenticated if the token is unknown, expired or revoked."""
     credential = snapshot.table(kinds.CREDENTIAL).get(token[:ID_LENGTH])
     user = user_of_credential(snapshot, credential, now)
     if credential is None or user is None or not hmac.compare_digest(credential.secret_hash, _hash_of_token(token)):
@@ -107,7 +107,7 @@ def end_all(snapshot: Snapshot) -> list[Change]:
 def guard_against_revocation(snapshot: Snapshot, session_id: str, now: float) -> Change:
     """A change that writes the session back unchanged, so that its transaction fails if the session is revoked meanwhile.
 
-    So a session cannot create a login link while it is being revoked. Raises Unauthenticated."""
+    So a session cannot create a login link while it is being revoked. Raises Unauthenticated if it has already ended."""
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)
     if session is None or not user_of_credential(snapshot, session, now):
         raise Unauthenticated(f"your session has ended; {LOG_IN_AGAIN}")
@@ -140,7 +140,9 @@ def extend_session(credential: Credential, now: float) -> Credential:
 
 
 def credential_kinds_and_last_logins(snapshot: Snapshot, now: float) -> dict[str, Access]:
-    """The valid kinds of credentials and the last login of each user, by user id. Leaves out users without credentials."""
+    """For each user who has credentials, by user id: the types of the valid ones, and the time of the last login.
+
+    If the user's newest credential has expired, its type is reported too."""
     found = {}
     for user_id, own in _credentials_by_user(snapshot):
         newest, last_login = _newest_credential(own), max(map(_last_login_time, own))

@@ -19,7 +19,7 @@ warnings.filterwarnings("ignore", "EdDSA is deprecated")  # only its name is; pr
 
 
 def unverified_claims(token: str) -> dict[str, Any]:
-    """Reads the token's claims without checking them, to find out whose keys verify it. Raises Unauthenticated."""
+    """Reads the token's claims without checking them, to find its issuer. Raises Unauthenticated if the token is no JWT."""
     with suppress(*_MALFORMED):
         claims = json.loads(jws.extract_compact(token.encode()).payload)
         if isinstance(claims, dict):
@@ -44,7 +44,9 @@ def verified_claims(token: str, key_set: dict[str, Any], *, issuer: str, audienc
     except ExpiredTokenError:
         raise Unauthenticated("the token has expired; request a new one") from None
     except _MALFORMED:
-        raise Unauthenticated("the token lacks a subject or an expiry, or is not valid yet; check the clocks") from None
+        raise Unauthenticated(
+            'the token lacks the claim "sub" or "exp", or is not valid yet; check the clocks of the managers and the issuer'
+        ) from None
     return claims
 
 
@@ -57,7 +59,8 @@ def _check_algorithm(token: str, issuer: str) -> None:
         name = str(jws.extract_compact(token.encode()).headers()["alg"])
     if name not in ALGORITHMS and re.fullmatch(r"[A-Za-z0-9-]{1,16}", name):
         raise Unauthenticated(
-            f"the token's algorithm {name} is not accepted; an administrator must give {issuer} a signing key, as for RS256"
+            f"the token's algorithm {name} is not accepted; an administrator must configure {issuer} to sign tokens with "
+            "an asymmetric algorithm, such as RS256"
         )
 
 

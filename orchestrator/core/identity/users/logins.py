@@ -68,7 +68,7 @@ def groups_claim(provider: IdentityProvider) -> str:
 
 
 def needed_claims(provider: IdentityProvider) -> set[str]:
-    """The claims that decide a user's rights."""
+    """The names of the claims from which the groups of the provider's users, and so their rights, are determined."""
     claim = groups_claim(provider)
     return {claim, "email_verified"} if claim == "email" else {claim}
 
@@ -76,7 +76,7 @@ def needed_claims(provider: IdentityProvider) -> set[str]:
 def _is_group_an_unverified_email(provider: IdentityProvider, claims: Claims) -> bool:
     """Whether the user's group is an email address that the provider has not verified.
 
-    Users may type any address at the provider. Some providers never send the claim, and some send it as text."""
+    Users may type any address at the provider. Some providers never send `email_verified`, and some send it as text."""
     return groups_claim(provider) == "email" and claims.get("email_verified", True) not in (True, "true")
 
 
@@ -145,7 +145,9 @@ def _why_no_rights(provider: IdentityProvider, claims: Claims) -> str:
     """Explains why a user has no rights. The text quotes only the user's own claims, and none of the swarm's settings."""
     claim = groups_claim(provider)
     if claim not in claims:
-        return f'has no claim "{claim}", only {some_of([_quoted(name) for name in sorted(claims)], 30)}'
+        return (
+            f'has no claim "{claim}" (the provider sent only {some_of([_quoted(name) for name in sorted(claims)], 30)})'
+        )
     if _is_group_an_unverified_email(provider, claims):
         return "has an email address that the provider has not verified"
     groups = some_of([_quoted(group) for group in _claimed_groups(provider, claims)], 20)
@@ -203,9 +205,10 @@ def _mismatched_claims(trust: JobTrust, claims: Claims) -> list[str]:
 
 
 def why_job_is_untrusted(snapshot: Snapshot, claims: Claims) -> str:
-    """Explains why a CI job with these claims cannot log in, by comparing them with the closest user's. Empty if it can.
+    """Explains why a CI job with these claims cannot log in. Empty if it can.
 
-    Only administrators may see the result, because anybody can send a token."""
+    The claims are compared with the `--job-claim` values of the user with the fewest mismatches. Only administrators may see
+    the result, because it quotes those values and anybody can send a token."""
     if len(names := sorted(user.spec.name for user in _users_trusting_job(snapshot, claims))) > 1:
         return (
             f"it matches several users ({some_of(names)}); change their --job-claim so that each job matches only one"
@@ -232,8 +235,8 @@ def _claim_matches(value: Any, pattern: str) -> bool:
 def log_in_job(snapshot: Snapshot, claims: Claims, token: str, now: float) -> Login:
     """Logs a CI job in with the claims of its OIDC token.
 
-    Raises Unauthenticated. The session's id is a hash of the claims, so a token works only once, even if it is encoded
-    differently."""
+    Raises Unauthenticated unless exactly one user trusts the job, and the OIDC token is unused and expires within 31 days.
+    The session's id is a hash of the claims, so an OIDC token works only once, even if it is encoded differently."""
     user, session_id = user_for_job(snapshot, claims), _hash_to_id(claims)
     if session_id in snapshot.table(kinds.CREDENTIAL):
         raise Unauthenticated("the job's token was used already; request a new one for each login")

@@ -40,14 +40,14 @@ type Json = dict[str, Any]
 
 @dataclass
 class LoginPending(Exception):
-    """The user has not confirmed the device's code yet."""
+    """The user has not confirmed the code of a device flow yet. `slow_down` is set if the client must poll less often."""
 
     slow_down: bool
 
 
 class IssuerFailure(FailedPrecondition):
     def __init__(self, problem: str) -> None:
-        super().__init__(f"{problem}; ask an administrator to check its settings")
+        super().__init__(f"{problem}; ask an administrator to check the issuer's settings")
         self.problem = problem
 
 
@@ -80,7 +80,9 @@ class Issuer:
         issuer = cls(url, await asyncio.to_thread(_tls_context, ca_pem), {})
         issuer.settings = await issuer.request(f"{url.rstrip('/')}/.well-known/openid-configuration")
         if (own := issuer.settings.get("issuer")) != url:
-            raise issuer.failure(f"reports its URL as {str(own)[:200]!r}, but the two must be equal")
+            raise issuer.failure(
+                f"reports its URL as {str(own)[:200]!r}, but the URL configured in the swarm must match that exactly"
+            )
         return issuer
 
     def endpoint(self, name: str) -> str:
@@ -172,7 +174,10 @@ async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLog
 async def finish_login(
     spec: IdentityProviderSpec, grant: ProviderGrant, now: float, *, needed_claims: Set[str]
 ) -> Json:
-    """The user's verified claims. Raises `LoginPending`, and the errors of `Issuer`."""
+    """Exchanges the grant's code for an ID token, and returns the user's verified claims.
+
+    If the token lacks one of `needed_claims`, the claims of the userinfo endpoint are added. Raises `LoginPending` until the
+    user has confirmed a device flow, and the errors of `Issuer`."""
     issuer = await Issuer.discover(spec.issuer, spec.ca_pem)
     if grant.device_code:
         form = {"grant_type": "urn:ietf:params:oauth:grant-type:device_code", "device_code": grant.device_code}

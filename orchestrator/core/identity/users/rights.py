@@ -64,5 +64,5 @@ def users_of(snapshot: Snapshot, provider: IdentityProvider) -> list[User]:
 
 
 def has_users(snapshot: Snapshot) -> bool:
-    """Whether anybody can log in."""
+    """Whether the swarm has a user, or an identity provider through which users can log in."""
     return len(snapshot.table(kinds.USER)) + len(snapshot.table(kinds.PROVIDER)) > 0

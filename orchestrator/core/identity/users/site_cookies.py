@@ -30,7 +30,8 @@ def format_login_code(session_id: str, secret: str) -> str:
 def add_login_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now: float) -> list[Change]:
     """Stores a code that a browser can exchange for a site's cookie.
 
-    Raises PermissionDenied unless a route of the host admits the user of the code's session."""
+    Raises PermissionDenied unless a route of the site has the option `login`, and the user of the code's session is an
+    administrator or in the team that the option names."""
     host = request.host
     if not re.fullmatch(r"[a-z0-9._-]{1,253}", host):
         raise InvalidArgument("the site's host name is not a valid domain")
@@ -50,7 +51,8 @@ def add_login_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str
 def redeem_code(snapshot: Snapshot, request: RedeemSiteCodeRequest, now: float) -> list[Change]:
     """Exchanges a code for a site's cookie.
 
-    Raises Unauthenticated. The same request may be repeated, but a code never yields a second cookie."""
+    Raises Unauthenticated if the code is unknown or has expired, or was exchanged for another cookie. The same request may
+    be repeated."""
     if not re.fullmatch(r"[0-9A-F]{64}", request.digest):
         raise InvalidArgument("digest: give the SHA-256 of the cookie, in hexadecimal capitals")
     session = copy_of(_session_of_code(snapshot, request.code))

@@ -32,7 +32,8 @@ def check_user_spec(spec: UserSpec) -> None:
         check_text("--job-claim", text, empty=False)
     if not any(value.strip("*") for name, value in spec.jobs.claims.items() if name not in _SAME_FOR_ALL_JOBS):
         raise InvalidArgument(
-            "--job-claim: every job of this issuer could log in; name your repository, as in repository_id=1234"
+            "--job-claim: with these claims, every job of this issuer could log in as this user; add a claim that "
+            "identifies your repository, as in repository_id=1234"
         )
 
 
@@ -53,7 +54,7 @@ def check_provider_spec(spec: IdentityProviderSpec) -> None:
 
 
 def is_secure_url(url: str) -> bool:
-    """Whether nobody on the network can read or change requests to this URL."""
+    """Whether the URL is well-formed, has no user name or password, and uses HTTPS, or HTTP to localhost."""
     with suppress(ValueError):
         parts = urlsplit(url)
         is_local = parts.scheme == "http" and parts.hostname in ("127.0.0.1", "::1", "localhost")
@@ -78,7 +79,7 @@ def _check_issuer(flag: str, issuer: str, ca_pem: str) -> None:
 
 def check_provider_update(snapshot: Snapshot, old: IdentityProviderSpec, new: IdentityProviderSpec) -> None:
     if old.issuer != new.issuer:
-        raise InvalidArgument("issuer: it identifies the provider's users, and cannot change; create another provider")
+        raise InvalidArgument("--issuer: the issuer of an existing provider cannot change; create another provider")
     check_teams_exist(snapshot, new)
 
 
@@ -98,7 +99,8 @@ def check_no_members(snapshot: Snapshot, team: Team) -> None:
     for provider in snapshot.table(kinds.PROVIDER):
         if name in _granted_teams(provider.spec):
             raise InUse(
-                f'a group is mapped to team "{name}"; run `{_command_to_unmap_team(provider.spec, name)}` first'
+                f'a group of identity provider "{provider.spec.name}" is mapped to team "{name}"; '
+                f"run `{_command_to_unmap_team(provider.spec, name)}` first"
             )
 
 

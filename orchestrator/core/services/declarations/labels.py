@@ -17,10 +17,11 @@ _SWITCHES = (SINGLETON_LABEL, DATABASE_LABEL, SNAPSHOT_LABEL)
 
 
 def check_boolean_labels(spec: ServiceSpec, known: ServiceSpec) -> None:
-    """Raises InvalidArgument if a boolean label gets a value other than true or false, which would turn a protection off.
+    """Raises InvalidArgument if a boolean label is changed to a value that is neither true nor false.
 
-    `known` is the stored spec, or empty. This is not among the checks of every change
-    (`gate.check_and_plan_service_change`), because the rollback of a stack must be able to restore any value."""
+    Such a typo would silently turn off the protection that the label asks for. `known` is the stored spec, or empty.
+    `gate.check_and_plan_service_change` does not run this check, because the rollback of a stack must be able to restore any
+    value."""
     for key in _SWITCHES:
         said = text_of(spec, key)
         if said != text_of(known, key) and said.lower() not in (*ON, *OFF):
@@ -42,9 +43,12 @@ def quorum_label_warnings(spec: ServiceSpec, known: ServiceSpec) -> Iterator[str
         elif is_autoscaled(spec):
             yield f'service "{name}" autoscales, so its quorum may lose its majority; give it a fixed number of replicas'
         elif after == 1 and not quorum.is_in_stack:
-            yield f'service "{name}" is the only member of its quorum: {QUORUM_LABEL} joins services only within a stack'
+            yield (
+                f'service "{name}" is the only member of its quorum, because services with the same label {QUORUM_LABEL} '
+                "form one quorum only within a stack; give it more replicas, or deploy the members as one stack"
+            )
     elif 0 < after < before and not is_job(spec):
         yield (
-            f'service "{name}" goes from {before} to {after} members at once. '
-            "Remove them from the program's own list of members too, or it may lose its majority"
+            f'service "{name}" goes from {before} to {after} members at once; '
+            "also remove the stopped members from the program's own member list, or the quorum may lose its majority"
         )

@@ -41,7 +41,9 @@ def _forbidden_failover_messages(snapshot: Snapshot) -> Iterator[str]:
 
 
 def missing_health_check_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
-    """Warns if a member of a quorum has no health check, when it is new or gets new tasks."""
+    """Warns if a member of a quorum has neither a health check nor a readiness check.
+
+    A member that already lacked both in `old` gets the warning again only if its task spec changes."""
     if _is_member_without_check(new) and (not _is_member_without_check(old) or old.task != new.task):
         yield (
             f'service "{new.name}" has the label {QUORUM_LABEL}, but no health check. Unless its image has one, the next '

@@ -34,4 +34,4 @@ def _contradicting_setting_warnings(spec: ServiceSpec) -> Iterator[str]:
     if mode_name(spec).startswith("global"):
         yield f"{subject} on each node; for one task in the whole swarm, make it a replicated service"
     elif most_replicas(spec) > 1:
-        yield f"{subject} in each of its slots; for one task in the whole swarm, give it one replica"
+        yield f"{subject}, but still runs one task per replica; for one task in the whole swarm, give it one replica"

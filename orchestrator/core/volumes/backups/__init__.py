@@ -1,1 +1,1 @@
-"""Decides when backups are made and read back. Pure. Begin with `schedule`."""
+"""Decides when backups are made, and when they are read to check for damage. Pure. Begin with `schedule`."""

@@ -2,8 +2,8 @@
 
 restic reuses stored data, so damage in a repository spoils later backups too, and they still succeed. Therefore each
 repository is divided into `PARTS`, and these are read in turn, evenly spread over the period. After downtime the parts
-follow each other twice as fast, until the plan is met again. A damaged part is read again and again, so a repair is
-noticed.
+are read twice as often, until the verification has caught up with its schedule. A damaged part is read again and again,
+so a repair is noticed.
 """
 
 from copy import deepcopy
@@ -53,7 +53,8 @@ def can_verify_repository(snapshot: Snapshot, subject: Subject) -> bool:
 def is_verification_due(progress: ReadBack, interval: float, now: float) -> bool:
     """Whether the next part of a backup repository should be verified now.
 
-    `now` is the wall-clock time. If the last attempt lies in the future, the clock was corrected, and the part is due."""
+    `now` is the wall-clock time. A last attempt that is dated in the future means that the clock was set back. The part
+    is then due at once."""
     rested = now - seconds_of(progress.attempted_at)
     is_planned = now >= seconds_of(progress.planned_at) or rested >= interval  # the period may have become shorter
     return rested < 0 or (is_planned and rested >= interval / 2)

@@ -4,9 +4,9 @@ The first backup is due at once, and so is one with new settings, so mistakes sh
 planned times, it makes one backup for all. `sets` groups the volumes. `orchestrator.backups.scheduled` makes the
 backups.
 
-The state must not be older than the data, or a restored database would meet an earlier password or image. So the state
-is also backed up after each successful *release* (a deployment of a stack), and after the backup of a volume if a setting
-has changed.
+The backup of the state must not be older than those of the volumes, or a restored database would start with an outdated
+password or image. So the state is also backed up after each successful *release* (a deployment of a stack), and after the
+backup of a volume if a setting has changed.
 """
 
 import math
@@ -98,7 +98,7 @@ def is_state_backup_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
 
 
 def _last_backup_began_at(status: BackupStatus) -> float:
-    """When the newest backup began: its date, or the time of the last attempt if a wrong clock has made the date later."""
+    """When the newest backup began. If a wrong clock has dated it after the last attempt, the time of that attempt."""
     return min(seconds_of(status.contents_at), seconds_of(status.attempted_at))
 
 
@@ -117,7 +117,7 @@ def why_backup_cannot_start(snapshot: Snapshot, subject: Subject) -> str:
     if primary.node_id and is_primary_lost(snapshot, subject):
         return f"it {describe_lost_primary(snapshot, subject)}"
     if primary.conflict or node_yet_to_report_volumes(snapshot) is not None:
-        return f"its node may not have its newest files; `{swarmctl('status')}` says more"
+        return f"another node or a backup may have newer data than the volume's node; `{swarmctl('status')}` says more"
     held = volume_report_of(snapshot.nodes.get(primary.node_id), subject)
     return "" if primary.node_id and held.generation >= primary.generation else "no container has used it yet"
 
@@ -144,8 +144,8 @@ def backups_exempt_from_retention(status: BackupStatus, target: str) -> list[Bac
 def repository_for_next_backup(snapshot: Snapshot, subject: Subject) -> BackupRepository:
     """The repository for the next backup of a volume or of the swarm's state. Raises NotFound.
 
-    While something reads backups, the retention policy removes none. restic's lock alone would not cover the time
-    between two reads."""
+    While a restore or a clone of a stack needs the backups, the retention policy removes none. restic's lock is not
+    enough, because it is released between two reads."""
     found = backup_repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
     found.has_backups = subject.backup.stored_in == found.plan.target
     found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)

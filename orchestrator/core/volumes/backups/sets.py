@@ -1,10 +1,10 @@
 """Decides which volumes are backed up together, and when. Pure.
 
-The volumes of a stack that have the same schedule form a group. The volumes of the members of a cluster with `swarm.quorum`
-are in one group, whatever their schedules are. If one is due, all are backed up at one instant. These backups are a *backup
-set*. Volumes that cannot be backed up are left out, and the set is partial. A failed volume is tried again alone, so that
-it does not pause the containers of the others every few minutes. When all can be backed up again, a complete set follows at
-once.
+The volumes of a stack that have the same schedule form a group. In a cluster such as etcd (label `swarm.quorum`), the
+members' volumes are in one group, whatever their schedules are. If one volume of a group is due, all are backed up at one
+instant. These backups are a *backup set*. Volumes that cannot be backed up are left out, and the set is partial. A volume
+whose backup failed is retried alone, so that the retries do not pause the containers of the other volumes every few minutes.
+When all can be backed up again, a complete set follows at once.
 """
 
 from collections import defaultdict
@@ -47,8 +47,8 @@ class DueBackupSet(NamedTuple):
 def backup_owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
     """The stack, service or volume under whose name the volume is backed up together with others.
 
-    The volume's stack label is trusted only if the volume's name begins with that stack's. Any user can write a label, but
-    only the stack's team can use such a name."""
+    The volume's stack label is trusted only if the volume's name begins with `STACK_`. Any user can write a label, but
+    only the team that owns the stack can give a volume such a name."""
     name, stack = volume.spec.name, volume.spec.labels.get(STACK_LABEL)
     if stack and name.startswith(f"{stack}_"):
         return BackupOwner(stack, is_stack=True)

@@ -17,7 +17,7 @@ from orchestrator.core.volumes.backups.read_back import PARTS, is_verification_d
 def record_backup_for_verification(status: BackupStatus, interval: float, now: float) -> None:
     """Records that a backup was just made. It becomes the next one to verify, unless another is being verified.
 
-    `interval` is 0 if backups are not verified. The retention policy then protects none."""
+    `interval` is 0 if verification is off. No backup is then exempt from the retention policy."""
     progress = deepcopy(read_back_of(status, status.stored_in))
     has_begun = progress.intact_parts or is_verification_due(
         progress, interval, now
@@ -33,7 +33,8 @@ def record_backup_for_verification(status: BackupStatus, interval: float, now: f
 def count_verified_part(progress: ReadBack, before: ReadBack) -> None:
     """Counts a part of the repository that was just read. After `PARTS` intact ones, the candidate backup is verified.
 
-    `progress` has the part's result already. `before` is the progress when the reading began."""
+    A damaged part resets the count, and drops the candidate. `progress` has the part's result already. `before` is the
+    progress when the reading began."""
     if progress.damage:
         _restart_verification(progress)
     elif progress.HasField("candidate_at") and progress.candidate_at == before.candidate_at:

@@ -96,7 +96,7 @@ def route_probes(snapshot: Snapshot, rehearsal: Release) -> Iterator[RouteProbe]
 
 
 def judge_routes(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int]) -> Iterator[RouteVerdict]:
-    """Judges the answer of each route that the current stage checks.
+    """Yields a verdict on the HTTP status of each route that the current stage checks.
 
     `answers` has the HTTP status for each of the `route_probes`, or 0 if there was no answer."""
     state, served_at = (
@@ -128,7 +128,7 @@ def judge_routes(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, i
 def unready_service_verdicts(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[RouteVerdict]:
     """Yields a verdict for each service of the clone that has not converged.
 
-    A release judges only the services that it changes, but its migration may break the others."""
+    A release succeeds without regard to the services that it leaves unchanged, but its database migration may break them."""
     release = stages.current_stage_release(snapshot, rehearsal)
     if rehearsal.rehearsal.stage not in stages.START_STAGES or not has_served(release):
         return

@@ -41,9 +41,9 @@ def record_built_images(
 
 
 def next_image_removals(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
-    """Returns the next transaction that removes the stack's images from the managers' image catalog.
+    """Returns the changes for the next step in removing the stack's images from the catalog, or none if all are done.
 
-    The catalog must lose an image before the nodes remove it, or they would fetch it again."""
+    An image must be removed from the catalog before the nodes remove it, or they would fetch it again."""
     for name in filter(swarm_name, stack.images):
         with suppress(InUse, NotFound):
             return unpublish(snapshot, name, force=False)

@@ -3,7 +3,8 @@ clones.
 
 A *clone* is an isolated stack that starts with the data of another stack. Its volumes are *filled* once that data is copied
 or restored into them. A *rehearsal* tries a release on a clone. A clone is *abandoned* if it must be removed early, because
-its data could not be copied or production needs the disk space.
+its data could not be copied or production needs the disk space. A *report* is the list of progress lines that users see for
+a release or a rehearsal.
 
 Each job takes one step from the stored state, and may be repeated. So a new leader needs nothing from the old one.
 """
@@ -112,8 +113,9 @@ class CloneKeeper:
             )
 
     async def _run_step(self, id_: str, step: Callable[[str], Awaitable[None]]) -> None:
-        """Runs `step` for a stack or rehearsal, and retries it after a SwarmError. Then waits until the next step may be
-        due."""
+        """Runs `step` for the stack or rehearsal with this id, and retries it after a SwarmError.
+
+        Then waits until a stack, release, service or node changes, but at most `RECHECK` seconds."""
         report = partial(log.info, "work on the temporary stack or rehearsal %s has failed, and is retried: %s", id_)
         backoff = replace(NODE_RETRIES, attempts=None)
         with self.runner.store.changes(kinds.STACK, kinds.RELEASE, kinds.SERVICE, kinds.NODE) as watch:
@@ -243,7 +245,10 @@ class CloneKeeper:
                 while not all(self._node_reports_volume(node.id, each.name) for each in volumes):
                     await watch.next()
                 return start + _describe_copy_result(made, self._now())
-        raise Unavailable(f'node "{node_name(node)}" has not confirmed the new volumes in time; check it and try again')
+        raise Unavailable(
+            f'node "{node_name(node)}" has not reported the new volumes to the managers within {REPORT_TIMEOUT:g} s; '
+            "check that the node is up and connected, and try again"
+        )
 
     async def _add_report_line(self, stack_id: str, line: str) -> None:
         await self._change_stack(stack_id, lambda snapshot, stored: [_add_report_lines(snapshot, stored, line)])
@@ -263,8 +268,8 @@ class CloneKeeper:
     async def _continue_removal(self, stack_id: str) -> None:
         """Takes the next step in the removal of a clone or an expired stack.
 
-        Its objects go first, then its volumes and images on the nodes, and its own record last. Raises Unavailable while a
-        node that may have its data is down."""
+        The stack's services and other stored objects are removed first, then its volumes and images on the nodes, and the
+        stack's own record last. Raises Unavailable while a node that may have the stack's data is down."""
 
         def step(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
             if not removal.is_due_for_removal(snapshot, stack, self._now()):
@@ -356,7 +361,7 @@ def _describe_copy_progress(made: node_pb2.CloneVolumesResponse) -> str:
 def _describe_copy_result(made: node_pb2.CloneVolumesResponse, now: float) -> str:
     size = wording.memory(made.size_bytes) + (" as reflinks" if made.shares_blocks else "")
     if made.HasField("contents_at"):
-        return f"{size}, which is {wording.duration(max(0, round(now - seconds_of(made.contents_at))))} old"
+        return f"{size} from a backup that is {wording.duration(max(0, round(now - seconds_of(made.contents_at))))} old"
     return f"{size}; writes paused for {made.frozen_seconds:.2f} s"
 
 

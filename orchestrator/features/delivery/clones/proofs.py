@@ -1,8 +1,9 @@
 """Checks that a test of a stack's backups has really restored the data of each database. Pure.
 
-The test, a *rehearsal from backups*, restores them into a clone of the stack. Either all volumes of a database have
-backups, or its command `x-clone.restore` fills them. These commands run before the clone has any service, and only they may
-connect outside. So a restored database cannot write to the backup archive of production.
+The test, a *rehearsal from backups*, restores the backups into a clone, which is an isolated copy of the stack. A database
+must have backups of all its volumes, or a restore command (`x-clone.restore`) that fills them. Restore commands may connect
+to any address, but that access ends before the clone's services start. So a restored database cannot write to the backup
+archive of production.
 """
 
 from collections.abc import Iterator, Sequence
@@ -48,7 +49,8 @@ def data_without_backups(clone: StackCopy, spec: types.ServiceSpec) -> set[str]:
 def volumes_filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.Volume]:
     """Yields the volumes that the completed restore jobs of the clone `name` have written.
 
-    A volume is marked as filled only once its node reports it, so that the scheduler knows where it is."""
+    A volume gets `is_filled` only after its node has reported that the volume exists. Until then, the scheduler would not
+    know on which node to start the tasks that mount it."""
     for job in services_of(snapshot, name):
         volumes = [each for each in _data_locations(job.spec) if "{{" not in each]
         for task in snapshot.tasks.of_service(job.id):

@@ -52,14 +52,17 @@ type Conclude = Callable[[Snapshot, Release, float, IdSource], Commits]
 _ADVICE_FOR_NEW_STATUS = "; if that status is intended, set `x-route-check: false`"
 _ADVICE_FOR_SAME_STATUS = (
     ", also before the update; if it starts slowly, raise `x-start-timeout`; "
-    "if it needs a server outside, add that to `x-release.allow-egress`"
+    "if the service needs an external server, add that server to `x-release.allow-egress`"
 )
 
 
 def begin_rehearsal(
     snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource
 ) -> SubmittedRelease:
-    """Creates the clone, and begins the first stage. `options` must have `rehearsal.spec`. Raises SwarmError."""
+    """Returns a new rehearsal of `stack`, with the transactions that create its clone and begin its first stage.
+
+    `options.rehearsal.spec` must be set. Raises SwarmError if the rehearsal cannot begin, for example because the stack has
+    no successful release yet."""
     history, made = (
         ReleaseHistory(snapshot, stack.name, ids),
         candidates.new_rehearsal_record(snapshot, stack.name, options, ids),
@@ -79,7 +82,7 @@ def begin_rehearsal(
         )
     check_stack_name_unused(snapshot, name)
     if not state.spec.leaves_data and (left := describe_data_left_behind(snapshot, stack, prune=bool(made.pruning))):
-        raise DeadlineExceeded(f"{left[0]}; if you want that, deploy with --yes, or without a rehearsal")
+        raise DeadlineExceeded(f"{left[0]}; to continue anyway, deploy with --yes, or without a rehearsal")
     new = previous if state.is_scheduled else stack
     history.set_contents(made, new)
 
@@ -117,7 +120,7 @@ def describe_progress(snapshot: Snapshot, rehearsal: Release, now: float) -> str
     """Returns a line that names the stage of a running rehearsal, and what that stage waits for."""
     name = rehearsal.rehearsal.copy
     if not are_clone_volumes_filled(stack_named(snapshot, name).copy):
-        return "Filling the volumes of the clone"
+        return "Copying data into the volumes of the clone"
     for entry in stages.current_stage_release(snapshot, rehearsal).services:
         if (service := snapshot.services.get(entry.id)) and (reason := stall_reason(snapshot, service, now)):
             return f"{stage_title(rehearsal)}: {reason}"
@@ -189,10 +192,9 @@ def fail_stuck_rehearsal(snapshot: Snapshot, id_: str, error: Exception) -> Comm
 def _judge_current_stage(
     snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource
 ) -> Commits:
-    """Records the result of the current stage in `rehearsal` once it has one, and returns the transactions that begin the
-    next.
+    """Records in `rehearsal` whether the current stage has passed, and returns the transactions that begin the next stage.
 
-    Raises SwarmError if the rehearsal has failed."""
+    Returns no transactions while the stage is still running. Raises SwarmError if the rehearsal has failed."""
     state, release = rehearsal.rehearsal, stages.current_stage_release(snapshot, rehearsal)
     volumes = stack_named(snapshot, state.copy).copy.volumes
     if not is_finished(release) or any(silence_deadline(snapshot.nodes.get(each.node_id), now) for each in volumes):
@@ -221,8 +223,8 @@ def _handle_failed_stage(snapshot: Snapshot, rehearsal: Release, wrong: RouteVer
     """Records why the current stage has failed. `wrong` is the route or service that failed it, if there is one.
 
     If the previous release fails before the update, the rehearsal continues, because the new release may fix that. If the
-    rollback fails, the rehearsal ends with the result that there is no way back. Any other failure raises
-    DeadlineExceeded."""
+    rollback fails, the rehearsal ends with the result `WAY_BACK_FAILS`. Any other failure, and any failure in a
+    rehearsal that only tests backups, raises DeadlineExceeded."""
     state = rehearsal.rehearsal
     reason = wrong.text if wrong else reports.failure_reason(snapshot, rehearsal)
     if state.stage == Rehearsal.STAGE_PREVIOUS_CHECK:  # usual if only the new release has the check's script
@@ -284,13 +286,17 @@ def _check_can_continue(snapshot: Snapshot, rehearsal: Release, now: float) -> N
     if clone.removing or not stages.current_stage_release(snapshot, rehearsal).id:
         raise Conflict(f"another command removed stack {state.copy}, the clone of this rehearsal")
     if not stages.previous_release(snapshot, rehearsal).id:
-        raise Conflict(f"the rehearsal needs release {state.previous}, which has left the history of {rehearsal.stack}")
+        raise Conflict(
+            f"the rehearsal started from release {state.previous}, which is no longer in the history of stack "
+            f"{rehearsal.stack}; start the rehearsal again"
+        )
     if now > seconds_of(rehearsal.meta.created_at) + MAX_DURATION:
         raise DeadlineExceeded(f"the rehearsal did not end within {MAX_DURATION / 3600:g} hours")
     for volume in clone.copy.volumes:
         if removal.is_node_lost(snapshot.nodes.get(volume.node_id), now):
             raise Unavailable(
-                f"node {snapshot.nodes.name_of(volume.node_id)} has the clone's data, but is down or was removed"
+                f"node {snapshot.nodes.name_of(volume.node_id)} has the clone's data, but is down or was removed; "
+                "check that node, and start the rehearsal again"
             )
     for service in services_of(snapshot, state.copy):
         for task in filter(is_wanted, snapshot.tasks.of_service(service.id)):

@@ -44,9 +44,9 @@ def is_node_lost(node: Node | None, now: float) -> bool:
 
 
 def reason_to_abandon_clone(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmError | None:
-    """Returns the error for which a clone must be removed early, or None.
+    """Returns an error that says why the clone must be removed early, or None if it may stay.
 
-    Either a node was lost before the clone's data was copied, or production needs the disk space."""
+    A clone is removed if one of its nodes was lost before all its volumes were copied, or is running out of disk space."""
     clone = stack.copy
     if not clone.source or clone.error:
         return None
@@ -57,14 +57,16 @@ def reason_to_abandon_clone(snapshot: Snapshot, stack: stacks.Stack, now: float)
     if delays_cleanup(snapshot.cluster) or (node := node_short_of_disk(snapshot, stack)) is None:
         return None
     return ResourceExhausted(
-        f'the clone is removed, because node "{node_name(node)}" runs out of disk space; free some there and try again'
+        f'the clone is being removed, because node "{node_name(node)}" is running out of disk space; '
+        "free some space on that node, and try again"
     )
 
 
 def next_removal_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> list[Change]:
     """Returns the next transaction of a stack's removal.
 
-    It is empty while tasks are stopping, and once only the volumes and images on the nodes are left. Raises InUse."""
+    The list is empty while the stack's tasks are stopping. It is also empty at the end, when only the nodes still have
+    volumes and images to delete. Raises InUse if a service still uses a network, secret or config of the stack."""
     name = stack.spec.name
     if not stack.removing:
         marked = copy_of(stack)

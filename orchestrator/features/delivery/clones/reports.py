@@ -60,14 +60,14 @@ def _untried_parts(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
     """Yields each part of the release that the rehearsal has not tried, in the form "what: why"."""
     state, specs = rehearsal.rehearsal, stages.new_specs(snapshot, rehearsal)
     if not stages.commands_of_checks_by_service(state.spec):
-        yield "the data and other pages: add a check to x-release"
+        yield "your application's data and its other pages: to test them, add a command to x-release.checks"
     yield from _untried_services(rehearsal.stack, specs)
     if (clone := stack_named(snapshot, state.copy).copy).from_backups:
         for source in sorted({each for spec in specs for each in proofs.data_without_backups(clone, spec)}):
             yield f"a restore of {source}: it has no backups"
     for route, (spec, _) in answers.checkable_routes(specs).items():
         if spec.no_route_check:
-            yield f"{route}: x-route-check is off"
+            yield f"requests to {route}: its service has `x-route-check: false`"
     yield from _untried_parts_of_rollback(state)
 
 
@@ -75,9 +75,9 @@ def _untried_services(stack: str, specs: Iterable[ServiceSpec]) -> Iterator[str]
     for spec in specs:
         name = spec.name.removeprefix(f"{stack}_")
         if spec.schedule.cron:
-            yield f"{name}: a clone runs no schedules"
+            yield f"scheduled job {name}: scheduled jobs do not run in a clone"
         elif spec.clone.HasField("replicas"):
-            yield f"{name} with all replicas: x-clone allows {spec.clone.replicas}"
+            yield f"{name} with all replicas: x-clone limits its replicas in the clone to {spec.clone.replicas}"
         elif spec.ports and not spec.routes:
             yield f"requests to {name}: it has no domain"
 

@@ -77,10 +77,9 @@ def with_policy_defaults(snapshot: Snapshot, request: DeployStackRequest) -> Dep
 
 
 def is_stack_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
-    """Whether the stack is live, so that there is something to rehearse a release on.
+    """Whether the stack has services and a successful release, or clients can reach a task through a route or published port.
 
-    That is so if it has services and one of its releases has succeeded. It is also so if clients can reach one of its tasks
-    through a route or a published port."""
+    A deployment is rehearsed only if its stack is in use."""
     history, services = ReleaseHistory(snapshot, name, ids), services_of(snapshot, name)
     history.record_manual_changes(now)
     if services and history.last_stack_that_ran().services:
@@ -94,7 +93,8 @@ def store_stack_settings(
 ) -> tuple[list[Change], ReleaseOptions]:
     """Returns the changes that store the settings of the stack itself, which no rollback undoes.
 
-    These are the stack that it is cloned from, its expiry, the schedule of its backup test, and the images built for it.
+    The settings are the source of its data (`--data-from`), its expiry, the schedule of its backup test, and the list of
+    images that were built for it.
 
     Also returns `options` with more report lines and warnings. Raises SwarmError."""
     _check_options(snapshot, request, stack)
@@ -126,7 +126,9 @@ def store_stack_settings(
 def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> None:
     name, stored = stack.name, stack_named(snapshot, stack.name)
     if stored.removing or stored.copy.error:
-        raise FailedPrecondition(f'stack "{name}" is being removed; repeat when it is gone, or choose another name')
+        raise FailedPrecondition(
+            f'stack "{name}" is being removed; deploy again when it is gone, or choose another name'
+        )
     if stored.copy.rehearsal_id:
         raise FailedPrecondition(f'stack "{name}" is the temporary clone of a rehearsal; choose another name')
     if request.HasField("copy"):
@@ -150,7 +152,7 @@ def _check_rehearsal_options(snapshot: Snapshot, request: DeployStackRequest, st
         _check_egress(snapshot, name, spec.egress)
         check_size(spec)
         if (spec.check_service or spec.check_command) and f"{name}_{spec.check_service}" not in services:
-            raise NotFound(f'--rehearse-check: the files have no service "{spec.check_service[:80]}"')
+            raise NotFound(f'--rehearse-check: the Compose files have no service "{spec.check_service[:80]}"')
         for check in spec.checks:
             if f"{name}_{check.service}" not in services | running:
                 raise NotFound(f'x-release.checks: stack "{name}" has no service "{check.service[:80]}"')
@@ -167,7 +169,8 @@ def _check_clone_options(snapshot: Snapshot, name: str, clone: stacks.StackCopy,
         if stored.copy.source != clone.source or set(stored.copy.egress) != set(clone.egress):
             raise AlreadyExists(
                 f'stack "{name}" is a clone of "{stored.copy.source}" and may connect to '
-                f"{', '.join(stored.copy.egress) or 'nothing'}; to change that, remove it first"
+                f"{', '.join(stored.copy.egress) or 'nothing'}; "
+                "to change --data-from or --allow-egress, remove the stack first"
             )
         return
     if not clone.source or not services_of(snapshot, clone.source):
@@ -192,8 +195,8 @@ def _check_egress(snapshot: Snapshot, name: str, destinations: Sequence[str]) ->
 def _with_full_volume_names(stack: Stack) -> Stack:
     """Returns a copy of the stack in which the volume for each `./path` mount begins with the whole stack name.
 
-    By default, a long stack name is shortened in that volume's name. But a stack that expires finds its volumes by the
-    prefix."""
+    By default, a long stack name is shortened in that volume's name. But when a stack expires, only the volumes whose
+    names begin with `STACK_` are removed."""
     stack = deepcopy(stack)
     containers = [each for spec in stack.services for each in containers_of(spec.task)]
     for container in containers:
@@ -231,13 +234,14 @@ def _check_writes_no_storage_of_other_stacks(snapshot: Snapshot, stack: Stack) -
             if place in taken:
                 raise FailedPrecondition(
                     f'stack "{stack.name}" expires, so it may not write to "{source}", where another stack keeps files; '
-                    "mount it read-only, or use a volume without options, or --data-from"
+                    "mount it read-only, use a named volume without `driver_opts`, or deploy a clone with --data-from"
                 )
 
 
 def _writable_external_storage(spec: ServiceSpec) -> Iterator[tuple[object, str]]:
-    """Yields each host path, network share or plugin volume that the service mounts writable, with the source of its
-    mount."""
+    """Yields a pair for each host path, network share or plugin volume that the service mounts writable.
+
+    The pair has a key that is equal for all mounts of the same storage, and the mount's source."""
     mounts = (mount for container in containers_of(spec.task) for mount in container.mounts if not mount.read_only)
     for mount in mounts:
         volume = mount.volume.spec

@@ -86,15 +86,18 @@ def next_stage(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
 
 
 def commands_of_checks_by_service(spec: stacks.RehearsalSpec) -> dict[str, list[str]]:
-    """Returns the command of each check, by the short name of its service. `--rehearse-check` replaces those of the
-    files."""
+    """Returns the command of each check, by the short name of its service.
+
+    A check given with `--rehearse-check` replaces all checks in `x-release.checks`."""
     if spec.check_service:
         return {spec.check_service: list(spec.check_command)}
     return {check.service: list(check.command) for check in spec.checks}
 
 
 def stage_commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict[str, list[str]]:
-    """The restore commands or checks of a stage, by the short names of their services."""
+    """Returns the restore commands or checks that `stage` runs, by service name without the stack's prefix.
+
+    On the previous release, a check is left out if that release lacks its service, or failed it before the update."""
     state, checks = rehearsal.rehearsal, commands_of_checks_by_service(rehearsal.rehearsal.spec)
     previous = {spec.name.removeprefix(f"{rehearsal.stack}_"): spec for spec in previous_specs(snapshot, rehearsal)}
     if stage == Rehearsal.STAGE_RESTORE:
@@ -180,7 +183,8 @@ def adapt_for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.S
         if 0 < (room := _replica_limit_from_production(snapshot, spec)) < wanted:
             spec.clone.replicas = room
             notes.append(
-                f"the clone has only {room} replicas of {spec.name}, because no node can run more in the original stack either"
+                f"the clone has only {room} replicas of {spec.name}, "
+                "because the original stack runs only that many and finds no node for the others"
             )
         if not is_job(spec):
             spec.update.failure_action = types.FAILURE_ACTION_PAUSE
@@ -212,13 +216,18 @@ def _replica_limit_from_production(snapshot: Snapshot, spec: types.ServiceSpec) 
 def _command_jobs(
     snapshot: Snapshot, rehearsal: Release, specs: Mapping[str, types.ServiceSpec]
 ) -> tuple[list[types.ServiceSpec], list[stacks.ReleaseLogin]]:
-    """Returns the jobs that run the stage's commands with the clone's `specs`, and their registry logins."""
+    """Returns a job for each command of the current stage, and the registry logins of those jobs.
+
+    Each job has the image and settings of its command's service. `specs` has the clone's services by name."""
     state, jobs, logins = rehearsal.rehearsal, [], []
     for service, command in stage_commands(snapshot, rehearsal, state.stage).items():
         original = f"{rehearsal.stack}_{service}"
         spec = specs.get(own_name(state.copy, rehearsal.stack, original))
         if spec is None:
-            raise NotFound(f'the clone has no service "{service}" to run the command; name another one')
+            raise NotFound(
+                f'the clone has no service "{service}" to run the command; '
+                "name another service in --rehearse-check or x-release.checks"
+            )
         job = command_job(types.Service(spec=spec), _job_name(rehearsal, service))
         job.labels.update(spec.labels)
         job.labels.pop(HOOK_LABEL, None)
@@ -233,7 +242,7 @@ def _command_jobs(
 
 
 def _registry_logins(snapshot: Snapshot, rehearsal: Release, original: str, name: str) -> list[stacks.ReleaseLogin]:
-    """Returns the registry logins of the service `original`, for the clone's service `name`."""
+    """Returns the registry logins of the production service `original`, reassigned to the clone's service `name`."""
     stored = snapshot.table(kinds.SERVICE_LOGINS).get((service_named(snapshot, original) or types.Service()).id)
     given = [each.login for each in rehearsal.logins if each.service == original]
     return [stacks.ReleaseLogin(service=name, login=login) for login in (*(stored.logins if stored else ()), *given)]

@@ -34,7 +34,7 @@ from orchestrator.stacks.model import KINDS
 def check_stack_name_unused(snapshot: Snapshot, name: str) -> None:
     """Raises AlreadyExists if any object or release already belongs to a stack with this name.
 
-    Removing a clone or an expired stack removes all objects named `NAME_…`, so it would take those with it."""
+    Removing a clone or an expired stack removes all objects named `NAME_…`, so the existing ones would be lost."""
     current = current_objects(snapshot)
     taken = [
         f"{kind} {each.spec.name}"
@@ -57,9 +57,10 @@ def check_stack_name_unused(snapshot: Snapshot, name: str) -> None:
 def plan_clone_volumes(
     snapshot: Snapshot, name: str, clone: StackCopy, specs: Sequence[types.ServiceSpec], *, is_member: bool
 ) -> list[str]:
-    """Records in `clone` each volume that its `specs` mount: which volume fills it, and on which node.
+    """Adds to `clone.volumes` each volume that `specs` mount, with the volume to copy into it and the node for that copy.
 
-    Returns warnings. Raises SwarmError."""
+    `name` is the clone's stack name. With `is_member`, the user is a team member, and may copy only the volumes of the
+    original's team. Returns a warning for each volume that starts empty. Raises SwarmError if data cannot be copied."""
     services, warnings = services_of(snapshot, clone.source), []
     for service in services:
         _check_data_is_copyable(snapshot, service)
@@ -82,7 +83,7 @@ def plan_clone_volumes(
         nodes = (_nodes_to_restore_on if clone.from_backups else _nodes_to_copy_on)(snapshot, source, mounting)
         restores = any(originals.get(spec.name, types.Service()).spec.clone.HasField("restore") for spec in mounting)
         if not nodes and not (restores and clone.from_backups and clone.rehearsal_id):
-            lack = "no backups" if clone.from_backups else "no files on a node"
+            lack = "no backups" if clone.from_backups else "no data on any node"
             warnings.append(f"volume {own} starts empty, because {source} has {lack}")
         for node in nodes:
             _check_node_can_run_clone(snapshot, node, source, mounting)
@@ -141,7 +142,8 @@ def _substitutes_for_unready_volumes(
 ) -> Iterator[tuple[str, str]]:
     """Yields pairs of volume names: the volume of a replica that is not ready, and the volume to copy in its place.
 
-    If the clone has fewer replicas than the original, a ready replica that the clone does not need supplies the substitute.
+    A replica is *ready* if its task is serving on a node that can run the clone. Substitutes exist only if the clone has
+    fewer replicas than the original: they are the volumes of ready replicas in the slots that the clone lacks.
     `clone_specs` are the versions of the service that the clone will run."""
     slots, ready = set(range(1, max(map(most_replicas, clone_specs)) + 1)), set()
     for task in filter(is_serving, snapshot.tasks.of_service(service.id)):
@@ -158,7 +160,7 @@ def _services_by_volume(
 ) -> dict[str, list[types.ServiceSpec]]:
     """Maps each volume name to the services that mount it.
 
-    A name whose template depends on the node expands to all matching `known` names."""
+    A name with a per-node template, such as `data-{{.Node.ID}}`, is replaced by all volume names in `known` that match it."""
     found, known = defaultdict(list), [name for name in known if not is_superseded_volume(name)]
     for spec in specs:
         slots = [0] if replicas_of(spec) is None else range(1, max(1, most_replicas(spec), replicas_of(spec) or 0) + 1)
@@ -228,8 +230,8 @@ def _reasons_node_cannot_run_clone(
     if node.status.state != types.NODE_STATE_READY:
         yield "that node is down; wait for it, or clone fewer replicas (`x-clone`) or the backups (--from-backups)"
     if node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
-        yield "that node takes no new tasks; make it active"
+        yield "that node is drained or paused, and takes no new tasks; set its availability to active"
     for spec in mounting:  # its tasks would start elsewhere, with an empty volume
         for text in constraints_of(snapshot, spec):
             if not parse_constraint(text).allows(node):
-                yield f"the constraint {text} keeps {spec.name} off that node; change it"
+                yield f"the constraint {text} keeps {spec.name} off that node; change that constraint"

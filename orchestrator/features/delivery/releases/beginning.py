@@ -77,22 +77,23 @@ def roll_back(
     dry_run: bool = False,
     empty: Collection[str] = (),
 ) -> SubmittedRelease:
-    """Begins a rollback to the release `target`.
+    """Begins a rollback to the release `target`. Raises SwarmError if a step of the rollback would be refused.
 
-    A dry run only returns the report lines and warnings. Raises SwarmError."""
+    A dry run only returns the report lines and warnings. `empty` names the volumes that are known to have no files, and so
+    need no warning about data that is left behind."""
     snapshot, release = history.snapshot, add_requested_rollback(history, target, options, empty)
     trial = _dry_run_release(snapshot, stack_of_release(history.snapshot, release), release, now, history.ids)
     if not dry_run:
         return SubmittedRelease(history.commits(), release)
     shown = trial.draft.release
     if not trial.is_whole:
-        shown.steps.append("Continuing when the old tasks have stopped")
+        shown.steps.append("Continuing when the old tasks have stopped; a dry run cannot show the remaining updates")
     shown.steps.extend(f"Removing {step.kind} {step.stored.spec.name}" for step in trial.pruned)
     return SubmittedRelease([], shown)
 
 
 def check_stack_size(snapshot: Snapshot, stack: Stack) -> None:
-    """Checks that the stack is not too large for a release. Raises ResourceExhausted."""
+    """Raises ResourceExhausted if the stack is too large to be stored in a release."""
     if problem := size_problem(stack, current_objects(snapshot)):
         raise ResourceExhausted(problem)
 

@@ -51,7 +51,9 @@ def release_options_of(rehearsal: Release) -> ReleaseOptions:
 
 
 def end_rehearsal_with_error(rehearsal: Release, error: SwarmError) -> None:
-    """Ends the rehearsal as failed, or as superseded for a Conflict. Only its report is kept, without the specs and secrets."""
+    """Ends the rehearsal as failed, or as superseded if `error` is a Conflict.
+
+    The record keeps its report lines, but loses its specs and secrets."""
     is_superseded = isinstance(error, Conflict)
     end_release(rehearsal, stacks.RELEASE_STATE_SUPERSEDED if is_superseded else stacks.RELEASE_STATE_FAILED, error)
     shrink(rehearsal)

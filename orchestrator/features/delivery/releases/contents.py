@@ -103,7 +103,7 @@ def objects_changed_since_release(released: Stack, current: Stack) -> Iterator[s
 def objects_changed_since_last_push(snapshot: Snapshot, source: Source) -> Iterator[str]:
     """Yields the names of the objects that differ from the last successfully deployed commit of the stack's Git repository.
 
-    An object is reported even if a later release, such as a manual deployment, has changed it."""
+    This includes changes made by later releases, such as a manual `stack deploy`."""
     numbers = {each.release for each in source.status.deployments}
     served = [
         each for each in snapshot.releases.of_stack(source.spec.name) if each.number in numbers and has_served(each)

@@ -68,10 +68,10 @@ def _interrupts_tasks_of(before: Snapshot, after: Snapshot, old: types.Service) 
 
 
 def find_previous_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.ServiceSpec) -> tuple[str, str] | None:
-    """Finds another service of the stack whose old task may still write to data that the spec `new` begins to write.
+    """Finds another service of the stack with an old task that may still write to a volume or path that `new` adds to `old`.
 
-    Returns the names of that service and of the volume or path, or None. The service's current spec no longer writes
-    there. Removed services are skipped, because the scheduler waits for their tasks."""
+    Returns the names of that service and of the volume or path, or None. A service is skipped if its current spec also
+    writes there, or if it is being removed, because the scheduler waits for the tasks of removed services."""
     gained = written_data(new) - written_data(old)
     if not gained or is_job(new):
         return None
@@ -145,7 +145,7 @@ def is_database_update_starting(snapshot: Snapshot, stack: Stack, *, is_late: bo
     """Whether a new version of a database is still starting, and `stack` would replace it with another version.
 
     A rollback must then wait, because the new version may be converting the data. `is_late` means that the release has
-    waited past its timeout. It then waits only for tasks whose process has started."""
+    waited past its timeout. In that case, only tasks whose process has already started make the result true."""
     for service in services_of(snapshot, stack.name):
         if service.waiting or service.stopped or is_paused(service) or not _is_database(snapshot, service):
             continue
@@ -174,13 +174,13 @@ def prevent_database_downgrades(snapshot: Snapshot, stack: Stack) -> dict[str, s
         protect_used_objects_from_pruning(snapshot, stack, spec)
         warnings[spec.name] = (
             f"{spec.name} keeps its new version ({opened.task.container.image}), because that may have converted its data;\n"
-            "  to return to the old one anyway, deploy files that name it"
+            "  to return to the old version anyway, deploy Compose files that name the old image"
         )
     return warnings
 
 
 def with_task_spec_of(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.ServiceSpec:
-    """Returns a copy of `spec` with the task spec of `opened`.
+    """Returns a copy of `spec` with the task spec of `opened`, the version of the database that last ran on the data.
 
     The copy keeps the networks of `spec`, so a renamed database is reached under its old name again."""
     made = deepcopy(spec)
@@ -193,7 +193,8 @@ def with_task_spec_of(spec: types.ServiceSpec, opened: types.ServiceSpec) -> typ
 def fallback_spec(snapshot: Snapshot, rollback: Release, entry: ReleasedService) -> types.ServiceSpec | None:
     """Returns the spec that a service goes back to if the rollback breaks it: the one that worked before the rollback.
 
-    Returns None if there is no such spec, if it could damage the data, or if the failed update was another command's."""
+    Returns None if there is no such spec, if that spec could damage the data, or if the update that failed was started by
+    another command and not by the rollback."""
     service = snapshot.services[entry.id]
     if service.update_status.state == types.UPDATE_STATE_PAUSED:
         return None  # the update of another command has failed, and not the rollback
@@ -240,7 +241,8 @@ def _database_downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[typ
 def _has_only_added_files(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
     """Whether the service has only added files to its volumes since the version `earlier`, so that it can return to it.
 
-    The result is false for a service that is known to be a database or an application, because that role decides instead.
+    The result is false for a service that is known to be a database or an application: the files are consulted only if
+    the role of the service is undeclared.
     It is also false if no task has run, because then nothing shows what happened to the data."""
     has_run = any(map(may_have_changed_data, snapshot.tasks.of_service(service.id)))
     return (

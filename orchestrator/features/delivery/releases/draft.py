@@ -89,8 +89,8 @@ class DraftTransaction:
     def prune(self, stack: Stack) -> None:
         """Removes the stack's services that `stack` no longer has, as many as fit into the transaction. Raises SwarmError.
 
-        A later call, once those services are gone, removes the unused networks, secrets and configs, and ends the
-        pruning."""
+        Once those services are gone, a later call removes the unused networks, secrets and configs, and clears
+        `release.pruning`."""
         current = current_objects(self.snapshot)
         try:
             with suppress(TransactionFull):
@@ -104,8 +104,7 @@ class DraftTransaction:
             self._check_rules_or_discard()
 
     def _check_rules_or_discard(self) -> None:
-        """Checks the draft's transaction against the rules of the swarm and the team. Empties the draft if it raises
-        SwarmError.
+        """Discards all changes of the draft and raises SwarmError if they break a rule of the swarm or of the team.
 
         A dry run does not check image signatures, because the images of a rollback are verified after its dry run."""
         teams = [self.release.team] if self.release.team else None
@@ -189,7 +188,7 @@ class DraftTransaction:
     def _store_as_newest_version(self, new: Any) -> Change:
         """Returns the change that stores `new` as the newest version of its object.
 
-        An earlier version with the same content becomes the newest again, so the tasks that still have it stay."""
+        If an earlier version has the same content, it becomes the newest again, so that tasks that use it need no restart."""
         kind = kinds.kind_of(new)
         for old in reversed(self.snapshot.table(kind).versions(new.spec.name)):
             is_same = field_values_at(old, kind.versioned) == field_values_at(new, kind.versioned)
@@ -207,7 +206,8 @@ class DraftTransaction:
         spec.maintenance = old.spec.maintenance  # only users switch it
         if not self.is_trial and (held := find_previous_writer(snapshot, old.spec, spec)):
             raise InUse(
-                f'service "{spec.name}" cannot write to {held[1]} while a task of service "{held[0]}" may still do so'
+                f'service "{spec.name}" cannot write to {held[1]} while a task of service "{held[0]}" may still do so; '
+                "that task must stop first"
             )
         changes, warnings = self._create_or_update_service(old, spec, take_routes=bool(step.taken))
         if self.release.restores:
@@ -269,7 +269,7 @@ class DraftTransaction:
         if is_still_paused:
             warnings = [
                 *warnings,
-                f"the update of service {new.spec.name} is still paused; correct it, or roll it back",
+                f"the update of service {new.spec.name} is still paused; deploy a corrected version, or roll the service back",
             ]
         if new.spec == old.spec and not new.stopped and (found := self._task_counter_before_draft.of(new)).abandoned:
             name = new.spec.name

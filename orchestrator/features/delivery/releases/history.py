@@ -60,8 +60,9 @@ type Commits = list[list[Change]]  # transactions in order; the state is valid a
 
 
 class ReleaseHistory:
-    """A working copy of one stack's releases. Callers change those that `edit` and `add` return, and store them with
-    `commits`."""
+    """A working copy of one stack's releases.
+
+    Callers may change the releases that `edit` and `add` return. `commits` returns the transactions that store them."""
 
     def __init__(self, snapshot: Snapshot, name: str, ids: IdSource) -> None:
         self.snapshot, self.name, self.ids = snapshot, name, ids  # the snapshot also gets the new files
@@ -120,7 +121,8 @@ class ReleaseHistory:
         """Returns the stack of a successful release, without changes of other releases that had not succeeded.
 
         A release's contents describe the whole stack, including services that other releases were updating at the time.
-        Each of those services gets the last spec that succeeded instead, unless this release deployed it too."""
+        Unless `release` itself deployed such a service, the service gets its spec from the last earlier release that deployed
+        it successfully."""
         stack = stack_of_release(self.snapshot, release)
         earlier = [each for each in self.releases if each.number < release.number]
         served = list(filter(has_served, earlier))
@@ -138,7 +140,7 @@ class ReleaseHistory:
     def add(self, release: Release, stack: Stack) -> Release:
         """Adds `release` as the last one, with `stack` as its contents.
 
-        The new release supersedes an unfinished one if `stack` has all the services that the unfinished one still changes.
+        An unfinished release is marked as superseded if all the services that it is still updating are in `stack`.
         If the new release prunes and is not an automatic rollback, it supersedes all unfinished releases."""
         release.id, release.stack, release.state = self.ids(), self.name, stacks.RELEASE_STATE_PENDING
         release.number = self.last.number + 1 if self.releases else 1
@@ -221,8 +223,8 @@ class ReleaseHistory:
     def _releases_needed_by_backups(self) -> Iterator[Release]:
         """Yields the releases that must be kept for restoring backups.
 
-        A restore needs the release that ran when the backups were made. It also needs the next release if that one only
-        records manual changes, because those may have been made before the backups."""
+        A restore needs the release that ran when the backups were made. It also needs the following release if
+        that release only records manual changes, because the changes may have been made before the backups."""
         ids = {each.release_id for volume in self.snapshot.table(kinds.VOLUME) for each in volume.backup.sets}
         restored = stack_named(self.snapshot, self.name).restore.release
         for before, release in pairwise([Release(), *self.releases]):
@@ -276,7 +278,7 @@ class ReleaseHistory:
 
 
 def end_release(release: Release, state: stacks.ReleaseState.ValueType, error: SwarmError) -> None:
-    """Gives the release its final state and error. It then prunes nothing, and its registry logins are deleted."""
+    """Sets the release's final state and error, cancels its pending pruning, and deletes its registry logins."""
     release.state, release.error, release.error_kind = state, str(error)[:MAX_ERROR], error.kind
     release.ClearField("pruning")
     release.ClearField("logins")
@@ -303,9 +305,10 @@ def changes_to_save_stack(snapshot: Snapshot, name: str, stack: stacks.Stack, id
 
 
 def merge_into_commits(changes: Sequence[Change], commits: Commits) -> Commits:
-    """Returns the transactions `commits` with `changes` added. The caller has computed `commits` on top of `changes`.
+    """Returns the transactions `commits` with `changes` added.
 
-    The changes join the first transaction that writes one of their objects, or else the last one."""
+    `commits` must have been computed from a snapshot that already includes `changes`. All of `changes` go into the first
+    transaction that writes one of the same objects, or else into the last transaction."""
     keys = set(map(key_of_change, changes))
     if not keys or not commits:
         return commits or list(filter(None, [list(changes)]))
@@ -317,7 +320,7 @@ def merge_into_commits(changes: Sequence[Change], commits: Commits) -> Commits:
 def forget_releases(snapshot: Snapshot, name: str) -> list[Change]:
     """Returns the changes that remove the stack's releases, their files and its rehearsals.
 
-    They also stop following the stack's Git repository, which would make new releases."""
+    The stack's Git source is removed too, because the next push would otherwise create a new release."""
     parts: Sequence[kinds.Kind[Any]] = (kinds.RELEASE, kinds.RELEASE_FILE, kinds.SOURCE)
     return [
         *(Remove(kind, obj.id) for kind in parts for obj in snapshot.table(kind).named(name)),

@@ -42,9 +42,9 @@ def replaces_tasks(before: Snapshot, after: Snapshot, name: str) -> bool:
 
 
 def with_ordered_hooks(stack: Stack, event: str) -> Stack:
-    """Returns a copy of `stack` in which the hooks of the event are ordered.
+    """Returns a copy of `stack` whose services start in Helm's order for `event`: pre hooks, other services, post hooks.
 
-    The hooks of an upgrade run even if they have not changed."""
+    For an upgrade, it also forces an update of the upgrade hooks, so that they run even if they have not changed."""
     stack = deepcopy(stack)
     order_hooks(stack, f"pre-{event}", f"post-{event}")
     for spec in filter(is_hook, stack.services):
@@ -54,8 +54,10 @@ def with_ordered_hooks(stack: Stack, event: str) -> Stack:
 
 
 def skip_hook_unless_due(snapshot: Snapshot, name: str, changes: list[Change], event: str, now: float) -> list[Change]:
-    """Takes the `changes` that write the Helm hook `name`, and amends them so that the hook does not run unless it is
-    due."""
+    """Takes the `changes` that write the Helm hook `name`, and amends them so that the hook runs only if the Helm `event`
+    requires it.
+
+    See `_is_hook_due` for that rule."""
     after = snapshot.with_changes(changes)
     (new,) = map(copy_of, after.services.named(name))
     if not replaces_tasks(snapshot, after, name) or _is_hook_due(new.spec, service_named(snapshot, name), event):

@@ -73,13 +73,16 @@ class LaterEdits:
             differing = changed_settings(self._wanted[service.spec.name], self._specs[service.spec.name]) - {RESTART}
             for edit in edits_by_commands_since(service, self._since):
                 if settings := differing.intersection(edit.settings):
-                    yield f"{describe_edit(edit, settings, service)} meanwhile, and release {self.release.number} keeps that"
+                    yield (
+                        f"{describe_edit(edit, settings, service)} meanwhile, "
+                        f"and release {self.release.number} does not overwrite that change"
+                    )
         if names := [spec.name for _, spec in self._replaced_secrets_and_configs()]:
             yield f"release {self.release.number} keeps the newer content of {some_of(names, MAX_NAMED)}"
 
     def describe_conflicting_edit(self, before: Stack) -> str:
-        """Describes a later command that changed one of the same settings as the release, to another value. Empty if there
-        is none.
+        """Describes a later command that gave another value to a setting, secret or config that the release changes too.
+        Returns an empty string if there is no such command.
 
         `before` is the stack before the release."""
         for service in self._services:

@@ -41,7 +41,8 @@ def describe_data_left_behind(
         if not _may_lose_data(snapshot, each) or (source in empty and not each.changed_path):
             continue
         if each.changed_path:
-            said[f"{name} may look for its data elsewhere, because its setting for {each.changed_path} changes"] = None
+            cause = f"a setting that names the path {each.changed_path} changes"
+            said[f"{name} may look for its data elsewhere, because {cause}"] = None
         elif name in named or prune:
             sources.add(source)
             change = f"start without that data at {each.old.target}" if name in named else "be removed"
@@ -74,7 +75,7 @@ def volumes_replaced_by_rollbacks(snapshot: Snapshot, name: str) -> list[VolumeR
 
 
 def replaced_volumes_without_files(snapshot: Snapshot, stack: Stack, empty: Collection[str]) -> set[str]:
-    """Returns the mount sources of the empty volumes in whose place `stack` would mount other volumes.
+    """Returns the mount sources of the volumes that have no files, and that `stack` would replace with other volumes.
 
     `empty` names the volumes that are known to have no files."""
     found = find_volume_replacements(snapshot, mounts_dropped_by_deployment(snapshot, stack.services, prune=True))

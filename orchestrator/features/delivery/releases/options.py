@@ -1,4 +1,4 @@
-"""What a caller asks of a release, apart from its contents."""
+"""The options of a deployment, rollback or rehearsal (a trial on a clone of the stack), such as its user and pruning."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

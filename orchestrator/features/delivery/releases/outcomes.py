@@ -115,9 +115,10 @@ def _measure_service(
 def _outcome_if_failed(
     snapshot: Snapshot, release: stacks.Release, measured: Sequence[_ServiceProgress]
 ) -> ReleaseOutcome | None:
-    """Returns the outcome of a release in which a service has failed.
+    """Returns the release's outcome, FAILED or ROLLED_BACK, if one of its services has failed.
 
-    Returns None if no service has failed, or if the updates of other services must end first."""
+    Returns None if no service has failed, or while other services are still updating. A deployment that will be rolled back
+    does not wait for those services."""
     failed = sorted((each for each in measured if _has_failed(each.progress)), key=lambda each: each.service.waiting)
     if not failed:
         return None

@@ -41,7 +41,9 @@ def deploy_with_policy(
 
 
 def rehearsal_spec(policy: stacks.ReleasePolicy, flags: stacks.RehearsalSpec | None = None) -> stacks.RehearsalSpec:
-    """Builds the spec of a rehearsal from the flags. The policy supplies what the flags leave open."""
+    """Builds the spec of a rehearsal from the command-line `flags`.
+
+    If the flags name no checks, or no allowed outgoing connections (`egress`), the policy supplies them."""
     spec = stacks.RehearsalSpec()
     spec.MergeFrom(flags or stacks.RehearsalSpec())
     if not (spec.check_service or spec.checks):

@@ -187,10 +187,10 @@ def _record_which_services_are_databases(release: Release, after: Snapshot) -> N
 
 
 def _finish_writing(history: ReleaseHistory, release: Release, result: Stack, pruned: Sequence[str]) -> None:
-    """Marks the release's objects as written.
+    """Marks the release's objects as written, and chooses the services whose failure will fail the release.
 
-    From now on the release also fails with any of its services that differs from the last successful release, even if an
-    earlier, failed release made that change."""
+    Besides the services that it has changed, these are its services that differ from the last successful release, even if
+    an earlier, failed release made that change. Services in `release.kept` are not added."""
     served, written = by_name(history.last_successful_stack(), "service"), by_name(result, "service")
     for service in release.services:
         if service.name not in release.kept:
@@ -226,7 +226,7 @@ def _try_to_prevent_database_downgrades(
     """If the release rolls back a failed deployment, edits `stack` so that no database returns to an older version.
 
     That applies only to databases whose new version has run on their data. Returns False if the release must wait, because
-    a new version is still starting."""
+    a new version is still starting. `is_late` says that the release has waited past its timeout."""
     failed = history.snapshot.releases.failed_release_undone_by(release)
     if failed is None or failed.restores:
         return True
@@ -247,7 +247,8 @@ def _waits_for_jobs(release: Release, draft: DraftTransaction, pruned: Collectio
 
 
 def _record_awaited_jobs(release: Release, jobs: Iterable[str]) -> None:
-    """Tells the user what the release waits for, once for each job."""
+    """Adds each of the `jobs` to `release.awaited`, with a warning that the release waits for it, unless it is there
+    already."""
     for name in jobs:
         if name in release.awaited:
             continue

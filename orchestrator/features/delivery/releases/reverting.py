@@ -63,8 +63,8 @@ def _has_replaced_tasks(edit: types.Edit) -> bool:
 def _rollback_reason(snapshot: Snapshot, name: str, rollback: Release) -> UndoReason:
     """Returns the cause and reason to record for the rollback of a service.
 
-    If the service that failed is rolled back too, the reasons of the others only refer to it. So `status` shows one
-    problem."""
+    If the service that failed is rolled back too, only that service gets the release's error. The reason of each other
+    service just names the failed one, so that `swarmctl status` shows a single problem."""
     failed = snapshot.releases.failed_release_undone_by(rollback)
     if failed is None:
         return UndoReason()

@@ -66,16 +66,19 @@ def add_requested_rollback(
 
 
 def roll_back_failed_release(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
-    """Ends a failed deployment, and adds a rollback that returns the services it touched to what they ran just before.
+    """Ends a failed deployment, and adds a rollback that returns its services to the specs that they had just before it.
 
-    No rollback follows if no release has succeeded, if the deployment changed nothing, or if a one-way release is in
-    the way."""
+    No rollback follows if no release has succeeded, if the deployment changed nothing, or if the rollback would undo a
+    one-way release."""
     stack, earlier = history.last_stack_that_ran(), [each for each in history.releases if each.number < failed.number]
     before = next((each for each in reversed(earlier) if each.state in _SETTLED), Release())
     since = next(each for each in history.releases if each.number > before.number).meta.created_index
     one_way = history.find_one_way_release_since(history.releases_that_ran[-1]) if stack.services else None
     if one_way:
-        error = type(error)(f"{error}; the stack stays as it is, because release {one_way.number} is one-way")
+        error = type(error)(
+            f"{error}; the stack was not rolled back, because release {one_way.number} is one-way "
+            "(earlier releases fail on its migrated data); deploy a fix"
+        )
     if one_way or not (stack.services and _has_changed_anything(history.snapshot, failed, before, since)):
         end_release(failed, stacks.RELEASE_STATE_FAILED, error)
         return
@@ -161,10 +164,10 @@ def undo_failed_rollback(
 
 
 def _services_to_leave_alone(history: ReleaseHistory, release: Release, named: Collection[str]) -> set[str]:
-    """Returns the names of the services that undoing `release` must leave alone.
+    """Returns the names of the services that must stay unchanged when `release` is undone.
 
-    These are the services that are not in `named` and that the release does not prune, and those that a later release
-    has taken over."""
+    A service must stay unchanged if a later release deploys it. It must also stay unchanged if it is neither in `named` nor
+    pruned by `release`."""
     taken, untouched = services_in_later_releases(release, history.releases), set()
     for service in services_of(history.snapshot, history.name):
         name, is_older = service.spec.name, service.meta.created_index < release.meta.created_index
@@ -184,9 +187,11 @@ def _removes_service(release: Release, name: str) -> bool:
 
 
 def _protect_objects_of_running_releases(history: ReleaseHistory, failed: Release, stack: Stack) -> None:
-    """Protects the networks, secrets and configs of releases that began before `failed` and still run.
+    """Keeps the rollback of `failed` from removing networks, secrets and configs that an earlier, unfinished release may
+    need.
 
-    It marks them as external in the rollback's `stack`, so that the rollback does not remove them."""
+    If there is such a release, each of these objects that is older than `failed` and missing from the rollback's `stack` is
+    marked as external."""
     current = current_objects(history.snapshot)
     if any(each.number < failed.number for each in history.unfinished):
         for kind in ("network", "secret", "config"):
@@ -195,8 +200,9 @@ def _protect_objects_of_running_releases(history: ReleaseHistory, failed: Releas
 
 
 def options_for_undoing(failed: Release, options: ReleaseOptions) -> ReleaseOptions:
-    """Returns the options for a rollback that undoes only the release `failed`, and keeps what other commands have
-    changed since it began."""
+    """Returns the options for a rollback that undoes only the release `failed`.
+
+    That rollback keeps the changes that commands such as `service update` have made since `failed` began."""
     return replace(options, keeps_edits_since=index_after_which_edits_stay(failed))
 
 
@@ -239,7 +245,9 @@ def _add_rollback_release(
     release.warnings.extend(keep_volumes(stack, history.last_stack_that_ran(), unwritten))
     release.warnings.extend(checks.warnings(stack, current, prune=True))
     if guarded:
-        release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
+        release.warnings.append(
+            f"the rollback keeps the current access rules (basic-auth, allow) of {some_of(list(map(str, guarded)), MAX_NAMED)}"
+        )
     # A spared service stays in the stack if it shares data with a restored one, or holds the guarded route of another.
     routes = {spec.name: len(spec.routes) for spec in stack.services}
     leave_services_unchanged(
@@ -249,7 +257,7 @@ def _add_rollback_release(
     )
     if differing:
         release.warnings.append(
-            f"the rollback leaves {some_of(differing)} alone, which the failed release did not change"
+            f"the rollback leaves {some_of(differing)} alone, because it undoes only the changes of the failed release"
         )
     if release.source == stacks.RELEASE_SOURCE_ROLLBACK:
         for each in describe_data_left_behind(snapshot, stack, prune=True, empty=empty):

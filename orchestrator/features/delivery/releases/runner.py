@@ -76,9 +76,10 @@ class ReleaseRunner:
                 await watch.next_within(wait)
 
     async def advance(self, release_id: str) -> float:
-        """Takes all steps of the release that are due. If a step keeps raising errors, the release is marked as failed.
+        """Takes steps of the release until it has nothing more to commit. If a step keeps raising errors, the release is
+        marked as failed.
 
-        Returns the seconds until it should be called again."""
+        Returns the seconds until this method should be called again."""
         take = partial(self._take_step, release_id, advance)
         try:
             while (step := await self.retry(take, on=(Exception,), backoff=STEP_RETRIES)).commits:

@@ -44,8 +44,8 @@ def services_in_later_releases(release: Release, releases: Iterable[Release]) ->
 def desired_stack(snapshot: Snapshot, release: Release) -> Stack:
     """Returns the stack that a stored release should produce.
 
-    Objects that were created after the release began are marked as external, so that the release does not prune
-    them."""
+    Objects that were created after the release began are marked as external, so that the release does not prune them. Once
+    the release has written its objects, so are the services that later releases deploy."""
     stack = stack_of_release(snapshot, release)
     if not release.pruning:
         return stack

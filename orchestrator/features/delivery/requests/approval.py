@@ -36,14 +36,19 @@ _MAX_USES = MAX_ERROR // 2  # characters; the request waits again for the uses t
 
 
 def conclude_rehearsal(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
-    """Ends a rehearsal that has finished its last stage, or makes it wait for approval. Returns the transactions.
+    """Begins the release of a request whose rehearsal has finished, or makes the request wait for approval. Returns the
+    transactions. No release follows if the user asked only for a rehearsal.
 
-    It edits `rehearsal`. If `rehearsal.error` is set, it says why the rehearsed rollback failed. Raises SwarmError."""
+    It edits `rehearsal`. If `rehearsal.error` is set, it says why the rehearsed rollback failed. For a `stack deploy`
+    without `--one-way`, that raises DeadlineExceeded. Beginning the release may raise another SwarmError."""
     ledger, state = RequestLedger(snapshot, rehearsal.stack), rehearsal.rehearsal
     request, risk = ledger.get(rehearsal.request), rehearsal.error
     if request.trigger in UNATTENDED:
         if not state.way_back:
-            risk = f"there may be no way back: release {state.previous} fails before the update"
+            risk = (
+                "there may be no way back: the rehearsal could not test a rollback, "
+                f"because release {state.previous} fails before the update"
+            )
     elif risk and not state.spec.one_way:
         raise DeadlineExceeded(f"{risk}; split the migration, or accept that with `stack deploy --one-way`")
     elif risk:
@@ -58,10 +63,13 @@ def conclude_rehearsal(snapshot: Snapshot, rehearsal: Release, now: float, ids: 
 def approve(
     snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, options: ReleaseOptions
 ) -> SubmittedRelease:
-    """Approves a waiting request, so that its rehearsal or its release can begin. Raises SwarmError.
+    """Approves a waiting request, and begins its rehearsal or its release.
 
-    The approval covers only the reasons for which the request waits now, so it may wait again for a new reason. The result
-    has the request's rehearsal record in `release`, even if a real release has begun."""
+    The user accepts only the reasons for which the request waits now, so it may wait again for a new reason. The result has
+    the request's rehearsal record in `release`, even if a real release has begun.
+
+    Raises FailedPrecondition if the request is not waiting, and PermissionDenied if the user lacks the rights to deploy it.
+    Any other SwarmError ends the request, and is stored in the record."""
     ledger = RequestLedger(snapshot, name)
     request = ledger.get(number)
     if request.stage != StackRequest.STAGE_WAITING:
@@ -97,7 +105,7 @@ def reasons_to_wait_for_overwrite(request: StackRequest, changed: Sequence[str])
 
     An automatic image update is retried instead of waiting, so for it this raises Conflict."""
     if changed and request.trigger == StackRequest.TRIGGER_IMAGE:
-        raise Conflict("the stack was changed meanwhile, so the image is rehearsed again")
+        raise Conflict("the stack was changed during the image update, so the update will be tried again")
     if changed:
         since = "while it waited" if request.stage == StackRequest.STAGE_WAITING else "after it began"
         return [f"a user changed or rolled back {some_of(changed)} {since}, and the request would undo that"]
@@ -133,9 +141,10 @@ def hold_for_approval(
 def _release_or_await_approval(
     ledger: RequestLedger, record: Release, risks: list[str], now: float, ids: IdSource
 ) -> Commits:
-    """Marks the rehearsal's record as passed, or makes it wait for approval.
+    """Begins the request's release and marks its rehearsal `record` as passed. Returns the release's transactions.
 
-    Returns the transactions that begin its release, if one follows."""
+    The request waits for approval instead if there are `risks`, if it would undo a user's change, or if it has unapproved
+    uses outside its stack. If the user asked only for a rehearsal, the record passes and no release follows."""
     snapshot, state = ledger.snapshot, record.rehearsal
     commits: Commits = []
     if not state.spec.only:

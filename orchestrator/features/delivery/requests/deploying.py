@@ -55,10 +55,11 @@ def deploy(
     trigger: StackRequest.Trigger.ValueType = StackRequest.TRIGGER_DEPLOY,
     empty: Collection[str] = (),
 ) -> SubmittedRelease:
-    """Begins the deployment of a stack that `clones.settings.check_and_isolate_stack` has returned. Raises SwarmError.
+    """Begins the deployment of a stack that `clones.settings.check_and_isolate_stack` has returned. Raises SwarmError if
+    the deployment is refused, for example because a service would lose the files of a volume.
 
-    The result is a release, or the record of a rehearsal. An image update names the request that it retries in
-    `options.request`. `empty` names the volumes that are known to have no files."""
+    The result is a release, or the record of a rehearsal. If an image update retries a failed request, `options.request`
+    has that request's number. `empty` names the volumes that are known to have no files."""
     is_attended = trigger not in UNATTENDED and not request.rehearse.only
     if is_attended and not (request.leaves_data or request.rehearse.leaves_data):
         _check_no_mount_loses_files(snapshot, stack, empty, prune=bool(options.pruning))
@@ -120,7 +121,9 @@ def _begin_request(
     made = deploy_with_policy(snapshot, stack, options, now, ids)
     risks, may_wait = [], entry.trigger in UNATTENDED
     if may_wait and stack_named(snapshot, name).policy.rehearse and not asks_rehearsal:
-        risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
+        risks.append(
+            "it turns rehearsals off, because its Compose files omit, misspell or disable `x-release.rehearse`"
+        )
     entry.ClearField("shown_uses")  # of an earlier attempt
     uses = unapproved_uses_outside_stack(snapshot, entry, stack)
     if not (made.is_new or risks or uses or request.rehearse.only):

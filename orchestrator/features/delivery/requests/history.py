@@ -1,4 +1,4 @@
-"""Lists the deployments and rollbacks of a stack for users, and says what each one waits for."""
+"""Lists the deployments and rollbacks of a stack for users, with the job, service or approval that each one waits for."""
 
 from collections.abc import Iterator
 

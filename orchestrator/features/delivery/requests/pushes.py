@@ -1,8 +1,8 @@
-"""Keeps the list of deployments in the status of a source up to date with the stack's requests. Clients read that list.
-Pure.
+"""Keeps the list of deployments in the status of a source up to date with the stack's requests. Pure.
 
-A *source* is the Git repository that a stack follows. Each of its deployments has a numbered *request*, which has the
-progress. The *inputs* of a deployment are a digest of the files and variables that it deploys.
+A *source* is the Git repository that a stack follows. Each of its deployments belongs to a *request*, a numbered record of
+the stack that tracks the deployment's progress. Clients read the source's list, and not those records. The *inputs* of a
+deployment are a digest of the files and variables that it deploys.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -120,7 +120,8 @@ def _mark_served_or_superseded(source: Source, releases: Mapping[int, stacks.Rel
 def record_rollback(source: Source, restored: int) -> None:
     """Records in the source that a user returns the stack to the release `restored`.
 
-    That pauses the source, or the next push would undo the rollback."""
+    It pauses the source, because the next push would otherwise undo the rollback. It also marks later deployments with
+    other inputs as rolled back."""
     source.spec.paused = True
     kept = {each.inputs for each in source.status.deployments if each.release == restored}
     for each in source.status.deployments:

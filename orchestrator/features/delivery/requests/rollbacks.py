@@ -61,11 +61,14 @@ def roll_back(
     if_failed: bool = False,
     empty: Collection[str] = (),
 ) -> SubmittedRelease:
-    """Rolls the stack back to release `number`. With 0, it returns to the previous successful release. Raises
-    SwarmError.
+    """Rolls the stack back to release `number`, or to the previous successful release if `number` is 0. It also pauses the
+    stack's Git source.
 
     With `if_failed`, it rolls back only if the last release is a deployment that has not succeeded. `empty` names the
-    volumes that are known to have no files."""
+    volumes that are known to have no files.
+
+    Raises SwarmError if there is no suitable target, or if the rollback would undo a one-way release without
+    `crosses_one_way` or `dry_run`."""
     if number and if_failed:
         raise InvalidArgument("--if-failed returns to what ran before the failed release; give it without --to")
     beginning.check_stack_size(snapshot, Stack(name))
@@ -92,7 +95,7 @@ def roll_back(
     if ledger.source.id and target:
         record_rollback(ledger.source, target.number)
         made.release.warnings.append(
-            "after a rollback, new commits and images are not deployed; to continue: "
+            "the rollback pauses the automatic deployment of new commits and images; to continue: "
             + swarmctl("source resume {}", name)
         )
     return made if dry_run else store_request(ledger, request, made, ids)
@@ -162,8 +165,9 @@ def _must_rollback_do_nothing(
 ) -> bool:
     """Whether a rollback that names no release must leave the stack as it is.
 
-    That is so if another command has superseded the user's deployment, or if the user's failed deployment left nothing
-    to undo. With `if_failed`, it is also so if no failed deployment is left to undo."""
+    That is so if the last release is the user's deployment, and another command has superseded it. Without `if_failed`, it
+    is also so if the user's deployment has just failed and left nothing to undo. With `if_failed`, it is also so unless the
+    last release is the user's unsuccessful deployment, or a failed deployment while some service is not stable."""
     snapshot, last = history.snapshot, history.last
     if last.state == stacks.RELEASE_STATE_SUPERSEDED and _is_last_deployer(ledger, history, user):
         return True  # what runs is the change of another command
@@ -246,7 +250,9 @@ def _default_rollback_target(history: ReleaseHistory, now: float, *, undoes_last
     """Chooses the target of a rollback that names no release. Returns None if the stack is rolling back already.
 
     Normally the target is the previous successful release that no user has rolled back. With `undoes_last`, the rollback
-    only undoes a failed deployment, so the target is the last successful release in any case."""
+    only undoes a failed deployment, so the target is the last successful release, even if a user has rolled that one back.
+
+    Raises FailedPrecondition if there is no such release."""
     current, served = history.last, [each for each in history.successful_releases if each is not history.last]
     if current.restores and not has_outcome(current):
         kept = (each for each in services_of(history.snapshot, history.name) if each.spec.name in current.kept)
@@ -278,7 +284,9 @@ def _default_rollback_target(history: ReleaseHistory, now: float, *, undoes_last
             f'the earlier releases of stack "{history.name}" were rolled back; choose one with --to '
             f"(`{swarmctl('stack history {}', history.name)}` lists them)"
         )
-    raise FailedPrecondition(f'stack "{history.name}" has no earlier successful release; deploy files that work')
+    raise FailedPrecondition(
+        f'stack "{history.name}" has no earlier successful release to roll back to; fix its files and deploy again'
+    )
 
 
 def _was_rolled_back(history: ReleaseHistory, release: Release) -> bool:

@@ -46,7 +46,7 @@ _OUTCOMES = {  # of releases and rehearsals; their other outcomes are failures
 
 
 class StageRule(NamedTuple):
-    """Says to which `stage` a cause moves a request, in which stages it applies, and how often the request is retried."""
+    """The rule for one cause: the next `stage`, the stages in which the cause applies, and the limit on attempts."""
 
     stage: Stage
     after: Collection[Stage] = OPEN_STAGES  # in other stages, the cause changes nothing
@@ -79,8 +79,8 @@ RULES = {
 def move_to_next_stage(request: Request, cause: Cause, detail: str = "", at: float = 0.0) -> None:
     """Moves the request to the stage that `RULES` gives for `cause`, and schedules a retry if the rule allows one.
 
-    It edits the request in place. The retry's delay starts at the wall-clock time `at`. Repeating a cause changes only
-    the detail."""
+    It edits the request in place. The retry's delay starts at the wall-clock time `at`. If the request already has this
+    cause, only its `detail` changes. Any other cause is ignored unless its rule lists the current stage in `after`."""
     rule = RULES[cause]
     if cause != request.cause and request.stage in rule.after:
         request.stage, request.cause = rule.stage, cause
@@ -137,8 +137,8 @@ def with_outcome_of_identical_release(snapshot: Snapshot, name: str, request: Re
 def _cause_from_record(snapshot: Snapshot, record: Release) -> Cause:
     """Returns the cause for the request's next stage, from the state of its release or rehearsal `record`.
 
-    A rehearsal that failed while a node went down or up, or from an internal error, says nothing about the release. Its
-    cause is NO_VERDICT."""
+    The cause is NO_VERDICT if a rehearsal failed with Unavailable or InternalError, or while a node went down or came up.
+    Such a failure does not show that the release is faulty."""
     if not has_outcome(record):
         return Request.CAUSE_REHEARSAL_BEGAN if record.HasField("rehearsal") else Request.CAUSE_RELEASE_BEGAN
     if record.state in _OUTCOMES or not record.HasField("rehearsal"):

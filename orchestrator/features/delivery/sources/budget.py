@@ -1,8 +1,8 @@
-"""Keeps the Git checkouts of the repositories that stacks deploy from between their polls, within one disk budget.
+"""Caches Git checkouts from one poll to the next, within one disk budget.
 
-A *source* is such a repository, and its *workspace* is the file system with its checkout. A workspace that a process uses
-always stays. The workspaces of queued deployments get the space that is left, and then the idle ones do. A workspace that
-does not fit is emptied, and its files are fetched again.
+A *source* is the Git repository that a stack deploys from, and its *workspace* is the file system with its checkout. A
+workspace that a process is using is never emptied. The rest of the budget goes first to the workspaces of queued deployments,
+and then to idle workspaces. A workspace that does not fit is emptied, and its files are fetched again when they are needed.
 """
 
 import shutil
@@ -69,8 +69,8 @@ class Workspaces:
     def _enforce_disk_budget(self) -> None:
         """Frees the queued and idle workspaces that exceed the disk budget.
 
-        Of the idle workspaces, those with the newest commits stay. A queued or idle workspace on a tmpfs is always freed,
-        because it takes memory."""
+        Among idle workspaces, the most recently written are kept first. An idle workspace is also freed if its source was
+        removed or this manager does not lead. A queued or idle workspace on a tmpfs is always freed, to save memory."""
         sources = self._store.snapshot().table(kinds.SOURCE)
         sizes = {each: each.bytes_on_disk for each in (*self._borrowed, *self._idle.values())}
         room = min(MAX_BYTES, (shutil.disk_usage(self._directory).free + sum(sizes.values())) * MAX_SHARE)

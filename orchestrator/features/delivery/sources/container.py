@@ -68,7 +68,7 @@ def launch_settings(container: Mapping[str, Any], host: str, ports: Iterable[int
 def oci_spec(
     id_: str, command: Sequence[str], variables: Sequence[str], shown: Iterable[str], view: WorkspaceView
 ) -> dict[str, Any]:
-    """The OCI configuration of a sandbox. `shown` has the paths of the host that the container sees, if they exist."""
+    """Returns the OCI configuration of a sandbox. Each host path in `shown` that exists is mounted read-only in it."""
     rlimits = {"CORE": 0, "DATA": limits.MAX_DATA_BYTES, "FSIZE": limits.MAX_FILE_BYTES, "NPROC": limits.MAX_PROCESSES}
     mounts = [*(Mount(path, path, "ro") for path in shown if Path(path).exists()), *view.mounts]
     binds = [

@@ -1,9 +1,9 @@
 """Decides which commits of a stack's Git repository (its *source*) are deployed, and records polls and deployments. Pure.
 
-A source deploys one directory of the repository (`--path`). Its newest deployment always stands for the newest files there.
+A source deploys one directory of the repository (`--path`). A poll that finds changed files there adds a deployment.
 Deployments are compared by their *inputs*, not by their commits. The inputs are the Git tree of that directory, the names
 of the Compose files, the profiles and the variables. So a commit that changes only other directories deploys nothing.
-Neither an amended commit nor a force push brings back what was rolled back.
+And inputs that were rolled back are not deployed again, even if an amend or a force push gives them a new commit id.
 """
 
 import hashlib
@@ -82,7 +82,9 @@ def record_poll(ledger: RequestLedger, polled: PollResult, new_id: str, now: flo
     status.deployments.insert(0, new)
     del status.deployments[KEPT_DEPLOYMENTS:]
     if inputs in status.rolled_back:
-        move_to_next_stage(request, StackRequest.CAUSE_UNDONE, "the same files were rolled back before")
+        move_to_next_stage(
+            request, StackRequest.CAUSE_UNDONE, "it is not deployed, because the same files were rolled back before"
+        )
         return
     status.log, status.log_skipped = "", 0
     if polled.refusal:

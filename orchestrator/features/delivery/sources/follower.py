@@ -2,8 +2,8 @@
 
 A *source* is the Git repository that a stack deploys from, and its *workspace* holds the checkout. Each source has an
 asyncio task, which polls and then deploys. A change of the source's spec restarts that task. `source sync` restarts it too,
-unless the newest commit is already being built or rehearsed. Each step is stored before it is taken. So the next leader
-repeats a deployment if, and only if, the deployment has made no release yet.
+unless the newest commit is already being built or rehearsed. A deployment's state is stored before each step
+begins. So the next leader repeats a deployment if, and only if, the deployment has made no release yet.
 """
 
 import asyncio
@@ -105,10 +105,9 @@ class SourceFollower:
         return await self._edit_source_and_requests(source_id, lambda _: None)
 
     async def _reuse_running_deployment(self, before: Source, source: Source) -> bool:
-        """Lets `source sync` wait for the deployment that is being built or rehearsed, if the repository has no newer
-        commit.
+        """Makes the deployment that is being built or rehearsed the result of a `source sync`, so that no new one begins.
 
-        Returns whether it did."""
+        Returns whether it did. It does so only if that deployment has the current settings and the newest commit."""
         running = next(iter(source.status.deployments), SourceDeployment())
         if running.state not in (SourceDeployment.BUILDING, SourceDeployment.REHEARSING):
             return False
@@ -165,7 +164,7 @@ class SourceFollower:
     async def _wait_for_next_poll(self, source_id: str, trigger: asyncio.Event) -> None:
         """Waits until the next poll is due or triggered.
 
-        It looks again now and then, because a rehearsal or a lost node may call for a retry meanwhile."""
+        It recomputes the due time every FIRST_RETRY seconds, because a failed rehearsal may schedule a retry meanwhile."""
         last, began = self.clock.wall(), self.clock.monotonic()
         while not trigger.is_set() and (source := await self._refresh_source(source_id)):
             left = deployments.next_poll_time(source, last) - last - (self.clock.monotonic() - began)

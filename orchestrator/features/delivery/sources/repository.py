@@ -59,7 +59,10 @@ async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace:
 async def _poll_in_sandbox(
     snapshot: Snapshot, source: Source, known_commit: str, workspace: SourceWorkspace | None
 ) -> PollResult:
-    """Polls the repository from a sandbox. Raises SwarmError."""
+    """Polls the repository from a sandbox. Errors of Git are returned in the result.
+
+    Raises SwarmError if the server's name does not resolve, the team may not connect to it, or the sandbox cannot start,
+    times out or is killed."""
     spec, server = source.spec, server_of(source.spec.url)
     job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}
     job |= {"known_hosts": spec.known_hosts or source.status.known_hosts, "known_commit": known_commit}
@@ -85,7 +88,7 @@ async def _poll_in_sandbox(
 
 
 async def _resolve_host(team: TeamSpec | None, host: str) -> list[str]:
-    """Resolves a host name to its addresses. Raises FailedPrecondition.
+    """Resolves a host name to its addresses. Raises FailedPrecondition if the name is invalid or the lookup fails.
 
     A team gets only IPv4 addresses: tasks have no IPv6, so teams have no egress rules for it."""
     family = socket.AF_UNSPEC if team is None else socket.AF_INET
@@ -96,17 +99,17 @@ async def _resolve_host(team: TeamSpec | None, host: str) -> list[str]:
     except socket.gaierror as error:
         raise FailedPrecondition(f"the leader cannot resolve {host}: {error.strerror}") from error
     except UnicodeError as error:
-        raise FailedPrecondition(f"the leader cannot resolve {host}: it is no valid host name") from error
+        raise FailedPrecondition(f"the leader cannot resolve {host}: it is not a valid host name") from error
     return [str(entry[4][0]) for entry in found]
 
 
 async def allowed_lfs_addresses(
     snapshot: Snapshot, team: TeamSpec | None, server: list[str], host: str, port: int
 ) -> list[str]:
-    """Returns the addresses at which a host with Git LFS files may be reached. Raises SwarmError.
+    """Returns the addresses at which a host with Git LFS files may be reached. Raises SwarmError if there is none.
 
-    `server` has the addresses of the Git server. For a team, its egress rules decide. Without a team, the host must be at
-    least as public as the Git server (public, then private, then loopback). Otherwise the Git server could probe our
+    `server` has the addresses of the Git server. For a team, its egress rules decide. Without a team, a public Git server
+    may name only public addresses, and a private one may name no loopback address. Otherwise the Git server could probe our
     network."""
     addresses = await _resolve_host(team, host)
     if team is not None:
@@ -115,11 +118,11 @@ async def allowed_lfs_addresses(
     if allowed := [each for each in addresses if _address_scope(each) >= least]:
         return allowed
     place = (
-        "loopback address of the leader"
+        "loopback address, which leads to the leader itself"
         if _address_scope(addresses[0]) is _AddressScope.LOOPBACK
         else "private address"
     )
-    raise PermissionDenied(f"that is a {place}; make the Git server give a public address for its LFS files")
+    raise PermissionDenied(f"the host has a {place}; make the Git server give a public address for its LFS files")
 
 
 class _AddressScope(IntEnum):

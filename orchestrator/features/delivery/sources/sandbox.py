@@ -72,10 +72,12 @@ class Sandbox:
     connection_error: str = ""
 
     async def run(self, module: str, job: Mapping[str, object], files: Mapping[str, int], timeout: float) -> int:
-        """Runs a module in the sandbox, and returns its exit code. Raises DeadlineExceeded, ResourceExhausted.
+        """Runs a module in the sandbox, and returns its exit code.
 
-        The module gets `job` as JSON on its standard input. It inherits the file descriptors in `files`, and the JSON
-        has their numbers inside the sandbox, under the same names."""
+        The module gets `job` as JSON on its standard input, and inherits the file descriptors in `files`. For each key of
+        `files`, the JSON has the number of that descriptor inside the sandbox.
+
+        Raises DeadlineExceeded after `timeout` seconds, and ResourceExhausted if the process cannot start or is killed."""
         numbers = {name: number for number, name in enumerate(files, _FIRST_FILE)}
         ours, theirs = socket.socketpair()
         with ours:
@@ -87,7 +89,9 @@ class Sandbox:
                 async with asyncio.timeout(timeout):
                     code = await self._communicate(process, json.dumps({**job, **numbers}).encode())
             except TimeoutError:
-                raise DeadlineExceeded(f"it did not finish within {timeout / 60:g} minutes") from None
+                raise DeadlineExceeded(
+                    f"the leader stopped the fetch or deployment, because it did not finish within {timeout / 60:g} minutes"
+                ) from None
             finally:
                 await cancel_and_wait(relaying)
                 ours.shutdown(socket.SHUT_WR)
@@ -97,7 +101,8 @@ class Sandbox:
                 await kill_group(process)
         if code == _KILLED:
             raise ResourceExhausted(
-                f"its process was killed, probably for lack of memory; the limit is {limits.MAX_MEMORY_BYTES >> 20} MiB"
+                f"the fetch or deployment was killed on the leader, probably for lack of memory; "
+                f"the limit is {limits.MAX_MEMORY_BYTES >> 20} MiB"
             )
         return code
 
@@ -184,7 +189,7 @@ class Sandbox:
 
 
 async def _connect(addresses: Sequence[str], port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Connects to the first address that accepts. Raises Unavailable."""
+    """Connects to the first address that accepts the connection. Raises Unavailable if none does."""
     problem = "no address"
     for address in addresses:
         try:
@@ -196,7 +201,7 @@ async def _connect(addresses: Sequence[str], port: int) -> tuple[asyncio.StreamR
 
 
 async def _receive_descriptors(channel: socket.socket, count: int) -> list[int]:
-    """Waits for the descriptors that the process sends. Empty if the process has failed before it listened."""
+    """Waits for the descriptors of the sandbox's listening sockets. Empty if the launcher exits before it sends them."""
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(channel, readable.set)
     try:

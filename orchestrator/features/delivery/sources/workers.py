@@ -42,7 +42,7 @@ class SourceProcesses(Protocol):
     async def deploy(
         self, source: Source, deployment_id: str, workspace: SourceWorkspace, on_log: OnLog
     ) -> tuple[int, str]:
-        """Deploys the files in the workspace. Returns the exit code and the error."""
+        """Deploys the files in the workspace. Returns the exit code of `stack deploy`, and its error message, if any."""
 
 
 @dataclass
@@ -81,7 +81,7 @@ class SandboxedSourceProcesses:
                 code, error = failure.exit_code, str(failure)
             finally:
                 await cancel_and_wait(process)
-        return code, visible(error or f"its process exited with code {code}") if code else ""
+        return code, visible(error or f"`stack deploy` exited with code {code} on the leader") if code else ""
 
     async def _issue_client_certificate(self, source: Source, deployment_id: str) -> list[str]:
         """Issues a short-lived client certificate for one deployment.

@@ -44,7 +44,9 @@ class SourceWorkspace:
         return os.fstat(self.image).st_mtime_ns
 
     async def ensure_mounted(self) -> int:
-        """Creates the file system if there is none. Returns `namespace`. Raises ResourceExhausted."""
+        """Creates and mounts the file system if there is none, and returns the descriptor of its mount namespace.
+
+        Raises ResourceExhausted if that fails or times out."""
         try:
             return await self._create() if self.namespace is None else self.namespace
         except OSError as error:
@@ -68,7 +70,7 @@ class SourceWorkspace:
             async with asyncio.timeout(TIMEOUT):
                 answer = (await process.stdout.readline()).decode(errors="replace").strip()
             if answer != "ready":
-                raise OSError(answer or "its process was killed")
+                raise OSError(answer or "the process that mounts it was killed")
             self.namespace = os.open(f"/proc/{process.pid}/ns/mnt", os.O_RDONLY)
             return self.namespace
         finally:

@@ -32,7 +32,7 @@ def advice_for_changed_address(snapshot: Snapshot, node: Node) -> str:
     silent_since = seconds_of(node.status.since)
     if managers and all(_has_changed_address_since(each, silent_since - SILENCE_AFTER_MOVE) for each in managers):
         rejoin = swarmctl("swarm rejoin {}", sorted(split_address(each.manager.address)[0] for each in managers))
-        advice += f". If it runs, it does not know where the managers have moved: run `{rejoin}` there"
+        advice += f". If the node is running, it does not know the managers' new addresses: run `{rejoin}` there"
     if snapshot.cluster is not None and snapshot.cluster.spec.firewall and not node.behind_nat:
         subnets = (each for each in _private_subnets(node) if str(each) not in snapshot.cluster.spec.allow_from)
         source = max(subnets, key=lambda subnet: subnet.prefixlen, default="ADDRESS")
@@ -49,10 +49,11 @@ def advice_for_moved_manager(snapshot: Snapshot, own_address: str) -> str:
     rejoin = swarmctl("swarm rejoin {} ADDRESS…", own)
     where = "on each manager" if has_firewall else "here"
     advice = (
-        f"this manager has moved to {own}. If the others have moved too, run `{rejoin}` {where}, with their addresses"
+        f"this manager's address has changed to {own}. If the other managers have new addresses too, "
+        f"run `{rejoin}` {where}, with their addresses"
     )
     if has_firewall:
-        advice += f". If they have a leader, run `{swarmctl('swarm update --allow-from {}', own)}` there"
+        advice += f". If the other managers have a leader, run `{swarmctl('swarm update --allow-from {}', own)}` there"
     return advice
 
 

@@ -1,4 +1,4 @@
-"""Reports the garbage collection that is delayed after an upgrade: when it begins, and what it will remove."""
+"""Reports when the garbage collection that an upgrade postponed will begin, and which images, tags and clones it removes."""
 
 import math
 from collections.abc import Iterator
@@ -21,7 +21,11 @@ def delayed_cleanup_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if snapshot.cluster is None or not delays_cleanup(snapshot.cluster):
         return
     begins_at = cleanup_begins_at(snapshot.cluster)
-    when = f"at {show_time(begins_at, '')}" if math.isfinite(begins_at) else f"once the label {CLEANUP_LABEL} is a time"
+    when = (
+        f"at {show_time(begins_at, '')}"
+        if math.isfinite(begins_at)
+        else f"once the label {CLEANUP_LABEL} is set to a valid time"
+    )
     garbage = garbage_beyond_limits(snapshot, begins_at)
     images = [each.name for image in garbage.images for each in image.names[-1:]]
     clones = [each.spec.name for each in snapshot.table(kinds.STACK) if node_short_of_disk(snapshot, each)]
@@ -37,7 +41,7 @@ def delayed_cleanup_findings(snapshot: Snapshot) -> Iterator[Finding]:
     )
     advice = (
         f"to keep an image, run `{swarmctl('image tag IMAGE NAME')}` on a host that has it; "
-        "to keep a clone, leave room on its disks. "
+        "to keep a clone, free disk space on its nodes. "
         f"To choose another time: `{swarmctl('swarm update --label-add {}=TIME', CLEANUP_LABEL)}`. "
         f"To begin now: {swarmctl('swarm update --label-rm {}', CLEANUP_LABEL)}"
     )

@@ -23,7 +23,12 @@ def future_date_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             when = show_time(until, service.spec.schedule.time_zone)
             problem = f"skips its runs until {when}, because it already ran them while a clock was ahead"
             yield finding(
-                "service", service.spec.name, "runs-ahead", problem, _CHECK_CLOCK_ADVICE + "wait", severity=NOTE
+                "service",
+                service.spec.name,
+                "runs-ahead",
+                problem,
+                _CHECK_CLOCK_ADVICE + "wait until that time",
+                severity=NOTE,
             )
     for subject in objects_with_backups(snapshot):
         if is_ahead(date := seconds_of(subject.backup.contents_at), now):
@@ -31,7 +36,7 @@ def future_date_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
                 f"has a backup dated {show_time(date, '')}, which is in the future. "
                 "New backups must be dated after it, so the retention rules keep fewer of them"
             )
-            advice = _CHECK_CLOCK_ADVICE + "wait for that date, or choose another target"
+            advice = _CHECK_CLOCK_ADVICE + "wait for that date, or choose another backup target"
             if isinstance(subject, Volume):
                 yield finding("volume", subject.spec.name, "backups-ahead", problem, advice, severity=NOTE)
             else:
@@ -39,7 +44,7 @@ def future_date_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def _end_of_skipped_runs(service: Service, now: float) -> float:
-    """Until when a scheduled job skips its planned times, or 0 if the next one gets a run."""
+    """The time until which a cron job skips its scheduled runs. 0 if its next scheduled run will take place."""
     planned = next_firing(service.spec.schedule.cron, service.spec.schedule.time_zone, now) or 0.0
     decided = seconds_of(service.schedule_status.decided_until)
     return max(decided if planned <= decided else 0.0, end_of_recorded_period(service, planned))

@@ -41,7 +41,10 @@ def failed_check_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterat
 
 
 def _type_and_name_of(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
-    """The type and the name of the object under which a fault is reported. A task's fault goes to its service."""
+    """The type and the name of the object under which a fault is reported.
+
+    A task's fault is reported under its service. A fault of anything but a node, service or volume is reported under the
+    swarm."""
     found = snapshot.table(fault.kind).get(fault.id) if fault.kind else None
     if isinstance(found, Task):
         found = snapshot.services.get(found.service_id)
@@ -75,8 +78,8 @@ def _skipped_object_finding(snapshot: Snapshot, fault: Fault) -> Finding:
 def diverged_manager_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
     """Reports the managers whose copy of the replicated state differs, or could not be compared.
 
-    Each copy is judged against the state that a majority has. Without a majority, the leader's state is used, because the
-    swarm acts on it."""
+    Each copy is compared with the state that a majority of the voting managers share. If no majority agrees, it is compared
+    with the leader's state, because the swarm acts on that state."""
     voters = [each for each in observed.consensus.members if not each.learner]
     differences: dict[str, Difference] = {observed.consensus.leader_id: frozenset()}
     for each in voters:

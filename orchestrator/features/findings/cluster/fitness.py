@@ -18,7 +18,7 @@ from orchestrator.features.findings.network.paths import MESH_PORTS, finding_kin
 
 UNFIT: Kind = "unfit"
 _REASONS_TO_STAY_IN_SERVICE = {
-    Unfitness.SPARED_TOO_MANY: "too few other nodes are fit",
+    Unfitness.SPARED_TOO_MANY: "too few other nodes are healthy",
     Unfitness.SPARED_LAST_PROXY: "it runs the last proxy",
 }
 
@@ -44,7 +44,7 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
         problem += ". The swarm treats it as down until it works again"
     else:
         problem = f"works again after it was unfit ({why_unfit(node)}), but is still treated as down"
-        advice = "wait: it counts as ready again within two minutes"
+        advice = "wait: the swarm marks it as ready again within two minutes"
     severity = CRITICAL if unfit.spared else WARNING
     found = finding("node", name, UNFIT, problem, advice, severity=severity, since=seconds_of(unfit.since))
     if unfit.fault.kind != HostFault.KIND_TUNNELS:

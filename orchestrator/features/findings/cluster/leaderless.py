@@ -1,4 +1,4 @@
-"""Reports the services that are down while the managers have no leader.
+"""Reports the services that are down, lack tasks or are unreachable while the managers have no leader.
 
 The store cannot change then, so it still shows tasks of dead hosts as running. So these findings also use the agents'
 own lists of running tasks (`Answers`).

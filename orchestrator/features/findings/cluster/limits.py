@@ -1,6 +1,6 @@
 """Reports limits that are reached or nearly reached, such as the number of images or certificates.
 
-Only things that accumulate are checked here. The API refuses a single request that is too large at once.
+Only limits on things that accumulate are checked here, because the API immediately refuses a request that is too large.
 """
 
 from collections import Counter
@@ -58,7 +58,9 @@ def limit_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 def _usage_of_image_limits(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
     images = catalog.table(snapshot)
     garbage = garbage_beyond_limits(snapshot, now) if delays_cleanup(snapshot.cluster) else Garbage([], [])
-    advice = f"remove names with `{swarmctl('image rm NAME')}`; `{swarmctl('image ls --swarm')}` lists them"
+    advice = (
+        f"remove unneeded image tags with `{swarmctl('image rm NAME')}`; `{swarmctl('image ls --swarm')}` lists them"
+    )
     yield LimitUsage("images", "images stored in the swarm", len(images), MAX_IMAGES, advice, len(garbage.images))
     surplus = set(garbage.names)
 

@@ -84,7 +84,9 @@ def advice_for_unreachable_node(node: types.Node | None, now: float, silence: Si
 
 
 def advice_for_lost_host(snapshot: Snapshot, node_id: str) -> str:
-    """The advice to replace or remove a node whose host is lost. The advice first names the volumes that would lose data."""
+    """The advice to replace or remove a node whose host is permanently lost.
+
+    If services use volumes on that node, the advice is to recover these volumes first, or to wait for their failover."""
     node, lost = format_node_names(snapshot, [node_id]), snapshot.nodes.get(node_id)
     found = [each for each in data_of_node(snapshot, lost) if each.must_leave] if lost is not None else []
     names = [each.name for each in found if each.services]
@@ -126,7 +128,9 @@ def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: f
         # If its agent responds, its host is up. Only a leader checks this.
         elif consensus.leader_id and node is not None and node.status.state == types.NODE_STATE_READY and not silence:
             if snapshot.cluster is not None and snapshot.cluster.spec.autolock:
-                advice = "it may wait for the unlock key. Run there: " + swarmctl("swarm unlock")
+                advice = "the manager may be locked and waiting for the unlock key. Run there: " + swarmctl(
+                    "swarm unlock"
+                )
             else:
                 advice = "its host is up, so read the manager's log there: /var/lib/swarm/logs/manager.log"
         else:
@@ -136,7 +140,7 @@ def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: f
             if consensus.moved_to:
                 advice = f"{advice_for_moved_manager(snapshot, consensus.moved_to)}. Otherwise {advice}"
             if left < needed:
-                advice = f"{_CUT_OFF_WARNING}. If that has no leader either, {advice}"
+                advice = f"{_CUT_OFF_WARNING}. If that manager has no leader either, {advice}"
             else:
                 advice = advice_while_volumes_fail_over(snapshot, node_id, now, advice)
             if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
@@ -197,7 +201,7 @@ def _manager_count_findings(snapshot: Snapshot, consensus: ConsensusStatus) -> I
 
 
 def _advice_to_add_managers(missing: int, *, workers: int) -> str:
-    """The commands that add the missing managers.
+    """The advice on how to add `missing` managers. `workers` is the number of workers that can be promoted.
 
     A single manager needs two more. With only one more, the failure of either would stop the swarm."""
     if workers >= missing:

@@ -34,7 +34,10 @@ CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first sessi
 
 
 def count_recent_node_failures(history: EventHistory, now: float) -> Counter[str]:
-    """How often each node went down recently, by node id."""
+    """How often each node went down within the last FLAP_WINDOW seconds, by node id.
+
+    Ignores the times when a node left the swarm, announced its shutdown, or was marked down for a faulty disk or tunnel.
+    """
     return Counter(
         event.id
         for event in history.events_since("node", "update", since=now - FLAP_WINDOW)
@@ -74,7 +77,7 @@ def _host_and_availability_findings(
                 node_name(node),
                 "unstable",
                 f"went down {observed.losses[node.id]} times in the last hour",
-                f"look at its host and network, or drain it: {drain}",
+                f"check its host for reboots and network outages, or drain it: {drain}",
             )
     if node.spec.availability == types.AVAILABILITY_DRAIN:
         yield _drained_finding(snapshot, node, now)
@@ -111,7 +114,8 @@ def node_state_finding(
 ) -> Finding | None:
     """The finding for a node that is down, has left or has not connected yet, or whose identity two hosts use.
 
-    None for other nodes."""
+    None for other nodes. Also None if the node is down because of a faulty disk or tunnel, or because its version is too
+    old: other modules report those nodes."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)
     if is_out_of_service(node) or is_refused_as_too_old(node):  # `fitness` and `old_nodes` have their findings

@@ -17,9 +17,9 @@ def address_to_probe(node: Node) -> str:
 
 
 def is_down_without_known_cause(node: Node) -> bool:
-    """Whether the node is down for an unknown reason.
+    """Whether the node is down and sends no heartbeats. False if it is marked down only for a faulty disk or tunnel.
 
-    This includes a node that was shut down, because its host may have booted with a wrong date."""
+    Also true after an announced shutdown, because the host may since have booted with a wrong date."""
     return node.status.state == NODE_STATE_DOWN and not is_out_of_service(node)
 
 

@@ -62,7 +62,7 @@ def _ca_findings(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iter
             "",
             "ca-rotation",
             f"The rotation of the CA waits for {some_of(waiting.waiting_for)}",
-            "start these nodes, or remove them",
+            "start swarmd on these nodes, or remove them from the swarm",
             severity=NOTE,
         )
 
@@ -108,7 +108,8 @@ def _address_pool_findings(snapshot: Snapshot, spec: types.ClusterSpec) -> Itera
             "",
             "pools-exhausted",
             f"The swarm's address pools have room for {room} networks, and {used} are in use",
-            f"{swarmctl('network create --subnet CIDR NAME')} uses other addresses; {swarmctl('network prune')} frees some",
+            f"{swarmctl('network create --subnet CIDR NAME')} uses addresses outside the pools; "
+            f"{swarmctl('network prune')} frees the addresses of unused networks",
             severity=WARNING if room >= SMALL_POOLS else NOTE,  # the operator chose small pools on purpose
         )
 
@@ -147,7 +148,7 @@ def _upgrade_findings(cluster: types.Cluster) -> Iterator[Finding]:
             "",
             "upgrade-unfinished",
             f"The upgrade to {labels[UPGRADE_LABEL]} is not finished, so features that need a higher feature level stay off",
-            swarmctl("swarm upgrade --finish") + ", once all nodes run it; or go back with --rollback",
+            swarmctl("swarm upgrade --finish") + ", once all nodes run that version; or go back with --rollback",
             severity=NOTE,
         )
 

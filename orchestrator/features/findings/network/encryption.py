@@ -1,7 +1,7 @@
-"""Reports nodes that cannot encrypt or do it slowly, stuck key rotations, and nodes that need the mesh or its relay.
+"""Reports nodes whose encryption fails or is slow, stuck key rotations, unencrypted overlay networks and a missing relay.
 
 The *mesh* is the WireGuard tunnels between all nodes. Its *relay* is a node that forwards packets between nodes behind NAT.
-`wireguard-go` is a note, not a problem. Everything works with it, and some hosts cannot change their kernel.
+The use of `wireguard-go` is reported only as a note, because everything works and some hosts cannot change their kernel.
 """
 
 from collections.abc import Iterable, Iterator
@@ -61,7 +61,7 @@ def cannot_encrypt_finding(snapshot: Snapshot, node: types.Node) -> Finding | No
     reason, _, advice = node.description.mesh.error.partition("; ")
     advice = displayable_advice_from_node(snapshot, node, advice)
     effect = (
-        "cannot create its next key"
+        "cannot create its next WireGuard key"
         if has_wireguard_keys(node)
         else "cannot encrypt, so it is cut off from encrypted networks"
     )
@@ -95,7 +95,13 @@ def _missing_relay_findings(ready: list[types.Node], mesh: types.Mesh) -> Iterat
     behind = [node for node in ready if node.behind_nat]
     if len(behind) > 1 and not any(node.id == mesh.relay_id and node.description.mesh.peer.keys for node in ready):
         problem = f"Nodes behind NAT have no relay, so they may not reach each other: {_join_node_names(behind)}"
-        yield finding("swarm", "", "no-relay", problem, "start a node that can encrypt and is not behind NAT")
+        yield finding(
+            "swarm",
+            "",
+            "no-relay",
+            problem,
+            "start a node that has WireGuard and is not behind NAT, so that it can forward their packets",
+        )
 
 
 def _wireguard_go_findings(ready: Iterable[types.Node]) -> Iterator[Finding]:

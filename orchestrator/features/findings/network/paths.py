@@ -1,4 +1,4 @@
-"""Reports ports that nodes cannot reach at other nodes, for `status` and `doctor`.
+"""Reports blocked ports between nodes, for `status` and `doctor`.
 
 A *path* leads from one node to a port of another. All blocked paths that one firewall explains share one finding. The
 *mesh* is the WireGuard tunnels between all nodes.
@@ -102,7 +102,7 @@ def reported_blocked_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
 
 
 def _swarm_tcp_ports(node: types.Node) -> set[int]:
-    """The ports at which other nodes call the node."""
+    """The TCP ports on which the node's agent, and its manager if it has one, accept connections from other nodes."""
     of_manager = (ENROLMENT_PORT, split_address(node.manager.address)[1]) if node.manager.address else ()
     return {node.description.agent_port or AGENT_PORT, *of_manager}
 
@@ -123,7 +123,7 @@ def finding_kinds_of_blocked_tunnels(snapshot: Snapshot) -> list[OpenKind]:
 
 
 def _blocked_mesh_findings(snapshot: Snapshot, use: str, paths: Iterable[Path]) -> Iterator[Finding]:
-    """Reports the blocked paths of the mesh, each under whichever of its two nodes has more of them.
+    """Reports the blocked paths of the mesh, each under whichever of its two nodes has more blocked paths.
 
     A handshake needs both directions, so these paths have no direction."""
     pairs = {frozenset((path.sender, path.target)) for path in paths}

@@ -41,7 +41,7 @@ def _overlap_finding(
         is_harmless |= not any(task.node_id in names for task in snapshot.tasks.on_network(network.id))
     problem = (
         f"has the subnet {network.subnet}, which overlaps the host network {some_of(list(map(str, sorted(hidden))))} "
-        f"on {some_of(sorted(names.values()))}, so the addresses in both may be unreachable there"
+        f"on {some_of(sorted(names.values()))}, so addresses in the overlapping range may be unreachable there"
     )
     severity = NOTE if is_harmless else WARNING
     advice = advice_to_replace_network(snapshot, network, larger=False)

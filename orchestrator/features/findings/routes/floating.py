@@ -62,13 +62,14 @@ def _unheld_or_doubled_address_findings(
 ) -> Iterator[Finding]:
     """Reports floating addresses that several nodes hold, or none.
 
-    `holders` include nodes that are down. Their last report may be outdated."""
+    `holders` are the nodes that last reported these addresses. They include nodes that are down, whose reports may be
+    outdated."""
     alive = sorted(node_name(node) for node in holders if node.status.state != NODE_STATE_DOWN)
     if len(alive) > 1:
         problem = f"several nodes hold {addresses}: {some_of(alive)}"
         advice = (
             "let VRRP (IP protocol 112) pass between their advertised addresses. "
-            "If the provider's firewall cannot, advertise addresses of a private network"
+            "If the provider's firewall cannot allow VRRP, advertise addresses of a private network"
         )
         yield finding("swarm", "", DOUBLED, problem, advice, severity=CRITICAL)
     elif not holders:
@@ -77,7 +78,7 @@ def _unheld_or_doubled_address_findings(
     elif not alive:
         names = format_node_names(snapshot, (node.id for node in holders))
         problem = f"no node is known to hold {addresses}: {names} held it last, and is down"
-        advice = f"bring back {names}; if only its swarmd is down, it still serves"
+        advice = f"bring back {names}; if only its swarmd is down, the host still serves requests"
         yield caused_by(
             causes_if_all_parts_explained(map(causes_if_down, holders)), finding("swarm", "", UNHELD, problem, advice)
         )

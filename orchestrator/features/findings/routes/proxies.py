@@ -1,4 +1,7 @@
-"""Reports routes that no proxy serves. The problems of a single proxy are reported under its node."""
+"""Reports routes that no proxy serves, unsafe proxy constraints, outdated DNS records, and logins that lack the console.
+
+The problems of a single proxy are reported under its node.
+"""
 
 from collections.abc import Iterator, Sequence
 
@@ -58,7 +61,7 @@ def _causes_of_stopped_proxies(nodes: Sequence[Node]) -> Iterator[FindingKey]:
 
 
 def _forgeable_constraint_findings(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
-    """Yields a note if a worker could make itself a proxy, because the constraints use only what nodes report."""
+    """Yields a note if a worker could make itself a proxy, because the constraints use only self-reported attributes."""
     if could_worker_pose_as_proxy(snapshot, cluster):
         forgeable = forgeable_constraints(cluster)
         problem = f"The proxy constraints use only what nodes say about themselves: {FORGEABLE.format(' and '.join(forgeable))}"
@@ -123,7 +126,7 @@ def unserved_route_findings(snapshot: Snapshot, advice: str, causes: Causes) -> 
 
 
 def command_to_choose_proxies(snapshot: Snapshot) -> str:
-    """The command that replaces the constraints that select the proxy nodes. Adding one would only select fewer nodes."""
+    """The command that replaces all proxy constraints. Merely adding a constraint could only select fewer proxy nodes."""
     constraints = (snapshot.cluster or Cluster()).spec.proxy.constraints
     return swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint CONSTRAINT", constraints)
 

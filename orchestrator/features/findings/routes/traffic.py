@@ -1,7 +1,8 @@
 """Reports services that run, but fail many requests.
 
-If most requests get a server error, the finding appears at once. A lower share must persist first, because a restart
-causes some errors too. Only this second rule includes requests whose connection closed without a response.
+If most requests get a server error, the finding appears at once. A lower failure rate is reported only once it
+persists, because a restart causes some errors too. Only this second rule includes requests whose connection closed
+without a response.
 
 Responses of revisions that no longer serve are ignored. So the finding clears as soon as an update has replaced the bad
 tasks. The proxy's own 503 for a service without tasks is left to the findings about tasks.
@@ -36,7 +37,7 @@ def has_failed_requests(traffic: Traffic) -> bool:
 
 
 def choose_traffic_windows(minute: Traffic, short: Traffic) -> Traffic:
-    """Returns each service's traffic of the last SHORT_WINDOW seconds, or of the last minute if these had too few requests."""
+    """Returns each service's traffic from `short`, or from `minute` if `short` has fewer than MIN_REQUESTS of its requests."""
     busy = {
         id_: each
         for id_, each in short.services.items()

@@ -1,6 +1,7 @@
 """Reports failed scheduled rehearsals (trial restores of a stack in a clone), and stacks whose removal hangs.
 
-A *clone* is an isolated stack that began with the data of another one. This module also keeps clones from causing alerts.
+A *clone* is an isolated stack that began with a copy of another stack's data.
+This module also keeps clones from causing alerts.
 """
 
 import shlex
@@ -26,7 +27,7 @@ def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             problem = (
                 "is not removed yet: a node with its tasks, volumes or images is down, or its objects are still in use"
             )
-            advice = "bring that node back or remove it, or remove what uses the stack's networks and volumes"
+            advice = "bring that node back or remove it, or remove the other services that use the stack's networks and volumes"
             yield finding("stack", name, "not-removed", problem, advice, severity=NOTE, since=since)
         tried = [
             each
@@ -35,7 +36,7 @@ def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             if each.rehearsal.is_scheduled or not has_failed(each)  # new files may fail for reasons of their own
         ]
         if stack.scheduled.cron and tried and has_failed(last := tried[-1]):
-            advice = f"correct it, and try again: {_command_to_repeat_rehearsal(stack)}"
+            advice = f"fix the cause, and try again: {_command_to_repeat_rehearsal(stack)}"
             if last.rehearsal.failed_task_id:
                 logs = swarmctl("service logs --all {}", last.rehearsal.failed_task_id[:12])
                 advice = f"read `{logs}`, {advice}"

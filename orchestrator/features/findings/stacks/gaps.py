@@ -1,4 +1,4 @@
-"""Reports security settings in a stack's Compose files that the swarm does not apply. Such a setting is called a *gap*."""
+"""Reports security settings that a stack's files ask for, but that the swarm does not apply. Each is called a *gap*."""
 
 from collections.abc import Iterator
 
@@ -25,6 +25,6 @@ def ignored_protection_findings(snapshot: Snapshot) -> Iterator[Finding]:
             "stack",
             stack,
             "ignored-protection",
-            f"runs without security settings of its files, which the swarm does not apply: {some_of(sorted(names))}",
+            f"runs without these security settings, because the swarm does not apply them: {some_of(sorted(names))}",
             "follow the warnings that the deployment printed for these settings, and deploy the files again",
         )

@@ -62,7 +62,9 @@ def add_release_advice(snapshot: Snapshot, findings: Iterable[Finding], observed
 
 
 def _recent_release_before(snapshot: Snapshot, stack: str, at: float) -> Release | None:
-    """The last release that began before this time, unless it had ended more than ten minutes earlier."""
+    """The last release that changed the stack and began by the time `at`.
+
+    None if there is no such release, or if it ended more than ten minutes before `at`."""
     releases = (each for each in reversed(snapshot.releases.of_stack(stack)) if _has_changed_stack(each))
     last = next((each for each in releases if seconds_of(each.meta.created_at) <= at), None)
     if last is None or (has_outcome(last) and at > seconds_of(last.meta.updated_at) + FIRST_MINUTES):
@@ -71,9 +73,7 @@ def _recent_release_before(snapshot: Snapshot, stack: str, at: float) -> Release
 
 
 def _has_changed_stack(release: Release) -> bool:
-    """Whether the release changed the stack.
-
-    It has not if it only records changes that other commands had made, or if it deployed the same settings again."""
+    """False if the release only records changes that other commands had made, or successfully redeployed the same settings."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return False
     return not has_served(release) or bool(release.changes) or any(entry.decides for entry in release.services)
@@ -84,8 +84,9 @@ def _may_be_caused_by_lost_host(
 ) -> bool:
     """Whether a lost host, and not the release, may have caused the problem.
 
-    That is so if a host was lost between the release and the problem, is shutting down, or is down while a task of the
-    stack finds no node. Any host is considered, because the stack may depend on other stacks."""
+    That is so if a host was lost between shortly before the release and shortly after the start of the problem. It is also
+    so if a host is shutting down, or is down while no node can run a task of the stack. Hosts without tasks of the stack
+    are included, because the stack may depend on other stacks."""
     down = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in_state(NODE_STATE_DOWN)]
     lost_at = (*observed.lost_at, *(seconds_of(node.status.since) for node in down))
     if any(

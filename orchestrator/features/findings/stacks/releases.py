@@ -53,7 +53,9 @@ def _was_started_before_release(job: Service, release: stacks.Release) -> bool:
 def crashing_release_finding(
     snapshot: Snapshot, service: Service, release: stacks.Release, now: float, *, running: str, severity: str
 ) -> Finding:
-    """The finding for a service whose crashes made `release` fail. `running` says how many of its tasks run."""
+    """The finding for a service whose crashes made `release` fail.
+
+    `running` is a phrase for the message that says how many of the service's tasks are running."""
     name = service.spec.name
     advice = swarmctl("service logs --all {}", name) + _rollback_advice(snapshot, service, now)
     problem = f"keeps failing ({running}), so release {release.number} has not succeeded"

@@ -96,7 +96,8 @@ def _followed_image_findings(snapshot: Snapshot, source: Source) -> Iterator[Fin
 def _is_image_state_current(snapshot: Snapshot, source: Source, image: FollowedImage) -> bool:
     """Whether the result of the last poll of an image tag still holds.
 
-    That poll may be old, because none runs during a deployment. Users may have changed services, or asked for a retry."""
+    Tags are not polled during a deployment, so the result may be old. Since that poll, a user may have updated the services
+    or asked for a retry."""
     if image.state == FollowedImage.UNREACHABLE:
         return image.name in services_by_followed_tag(snapshot, source.spec)
     is_retried = (

@@ -31,6 +31,8 @@ def unfinished_restore_or_deploy_findings(snapshot: Snapshot) -> Iterator[Findin
             )
             yield finding("service", name, "restore-unfinished", problem, advice, severity=CRITICAL)
         elif UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
-            problem = "has no tasks until a deploy has replaced its network or handed over its volume"
+            problem = (
+                "is stopped until a deploy has finished replacing its network, or giving its volume to another service"
+            )
             advice = f"if it was interrupted, repeat it: {origin_of_settings(snapshot, service.spec.labels).redeploy()}"
             yield finding("service", name, "deploy-unfinished", problem, advice, severity=CRITICAL)

@@ -1,4 +1,4 @@
-"""Reports anonymous volumes with data: they make updates stop the old task first, or a new task runs without them.
+"""Reports anonymous volumes whose data forces a `stop-first` update, or is missing from the service's current task.
 
 A *slot* is one replica of a service, such as `web.1`. Each new task of a slot takes over the anonymous volumes of the last one.
 """
@@ -49,7 +49,8 @@ def _stop_first_findings(snapshot: Snapshot, service: Service) -> Iterator[Findi
             service.spec.name,
             "stops-first",
             f"stops the old task before a new one starts, because the new task takes over its anonymous volume at {path}",
-            f"if each task may start without these files: {origin_of_settings(snapshot, service.spec.labels).lasting(command)}",
+            "if each new task may start without the files in that volume: "
+            + origin_of_settings(snapshot, service.spec.labels).lasting(command),
             severity=NOTE,
         )
 
@@ -96,10 +97,10 @@ def _abandoned_volume_findings(
 
 
 def lost_anonymous_volume_findings(snapshot: Snapshot, volume: Volume) -> list[Finding] | None:
-    """The findings for an anonymous volume whose node is down or removed, and whose slot has continued without it.
+    """The findings for an anonymous volume whose node is down or removed, and that no task or service needs any more.
 
-    They replace the usual finding for a lost volume, whose advice would not help, because no task waits for this one.
-    None for all other volumes."""
+    They replace the usual finding for a lost volume, whose advice is meant for a task that waits for the volume. The list is
+    empty if the node is only down, because `anonymous_volume_findings` reports that case. None for all other volumes."""
     name, node = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     owner = owner_of_anonymous(name)
     service = snapshot.services.get(owner.service_id) if owner and not is_superseded_volume(name) else None

@@ -1,6 +1,6 @@
-"""Reports scheduled backups that failed, are overdue, were not taken together, or stayed on a volume's former node.
+"""Reports scheduled backups that failed, are overdue, or stayed on a volume's former node.
 
-Also reports restores of stacks that are running or have failed.
+Also reports related volumes that were not backed up at the same instant, and stack restores that are in progress or failed.
 """
 
 import math
@@ -118,7 +118,8 @@ def _restoring_finding(snapshot: Snapshot, stack: Stack) -> Finding:
 def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:
     """The time of the last complete backup of each stack or single volume, the oldest first.
 
-    The backup of the swarm's own state comes last. A stack with several schedules gets the oldest of their times."""
+    The backup of the swarm's own state comes last. If a stack's volumes have several backup schedules, the
+    schedule whose last complete backup is oldest gives the stack's time."""
     times: dict[str, float] = {}
     for owner, volumes in backup_groups(snapshot):
         times[owner.name] = min(times.get(owner.name, math.inf), last_complete_set_at(volumes, now))

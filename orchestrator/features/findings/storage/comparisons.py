@@ -2,7 +2,8 @@
 
 A *copy* is a replica of a volume on another node. Nodes regularly compare its checksums with those on the *primary node*,
 whose files are in use. A repair overwrites the copy's version of a file, although the damage may be on the primary node. So
-the copy's node keeps that version, and the difference stays a problem until the operator has removed it.
+the copy's node keeps the overwritten version in a separate volume. The difference is reported as a problem until the
+operator removes that volume.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,7 @@
 """Advice for returning a database to its earlier version and data, after a new version has failed on its files.
 
-A *volume snapshot* keeps a volume's files from before a new version of its service. The argument `snapshot` is the store's
-view of the swarm.
+A *volume snapshot* preserves a volume's files as they were before a new version of its service started. The argument
+`snapshot` is unrelated: it is a read-only view of the swarm's state.
 """
 
 from swarm.basics.names import STACK_LABEL, superseded_volume
@@ -20,7 +20,10 @@ from orchestrator.core.volumes.contents import nodes_reporting_volume
 from orchestrator.core.volumes.members import cluster_members_of
 from orchestrator.stacks.states import has_served
 
-_UNLESS_MEMBER = "; it may be a member of a cluster, which an older volume can break. If that guess is wrong, you can"
+_UNLESS_MEMBER = (
+    "; it may be a member of a cluster, and restoring older data to one member can break the cluster. "
+    "If it is not a member, you can"
+)
 
 
 def advice_to_restore_data(snapshot: Snapshot, service: Service) -> str:
@@ -89,9 +92,9 @@ def _command_to_restore_volume_snapshot(kept: str, volume: str) -> str:
 
 
 def _restore_commands_after_rollback(snapshot: Snapshot, service: Service) -> list[str]:
-    """For a service that was rolled back, the commands that restore the volume snapshots from before the undone version.
+    """The commands that restore the volume snapshots taken before the update that a rollback has undone.
 
-    Empty if that version has not changed the data, or if the data is restored already."""
+    Empty if that update has not changed the data, or if the data is restored already."""
     undone = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id != service.revision_id]
     last = max(undone, key=lambda task: task.meta.created_index, default=None)
     if last is None or last.status.data in (DATA_OUTCOME_UNCHANGED, DATA_OUTCOME_RESTORED):

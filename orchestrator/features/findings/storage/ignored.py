@@ -51,7 +51,8 @@ def ignored_contents_findings(snapshot: Snapshot) -> Iterator[Finding]:
 def _may_have_unique_files(snapshot: Snapshot, node: Node, name: str) -> bool:
     """Whether the node may have files that the volume in use lacks.
 
-    A mere replica of the volume has none, unless the volume's own node is lost, or it is unclear which files are newest."""
+    False if the node's files are only a replica of that volume. But even a replica may have such files if the volume has no
+    primary node, has lost that node, or has conflicting versions."""
     volume = stored_volume_or_placeholder(snapshot, name)
     is_in_order = bool(volume.home.node_id) and not volume.home.conflict and not is_primary_lost(snapshot, volume)
     return not all(
@@ -63,7 +64,8 @@ def _may_have_unique_files(snapshot: Snapshot, node: Node, name: str) -> bool:
 def _commands_to_use_files_of_node(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     """The commands that replace the volume's files with those on `node`.
 
-    If no ready node has usable files, the command is `volume promote`: the tasks then move to `node`, and use its files."""
+    Usually these pipe a backup from `node` into a restore. If the volume is not on a ready node, or has conflicting versions,
+    the command is `volume promote`: the tasks then move to `node`, and use its files."""
     name, there = volume.spec.name, node_reference(snapshot, node)
     holders = [each for each in nodes_reporting_volume(snapshot, name) if volume.home.node_id in ("", each.id)]
     ready = [node_reference(snapshot, each) for each in holders if each.status.state == NODE_STATE_READY]

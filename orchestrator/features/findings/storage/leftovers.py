@@ -21,8 +21,9 @@ MAX_NAMED = 5  # nodes
 
 
 def leftover_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Reports the files that moved volumes left behind. Each team gets its own note, because members see only
-    theirs."""
+    """Reports the files that moved volumes left behind.
+
+    Each team gets a separate note, because its members may see only that team's volumes."""
     by_team: defaultdict[str, list[Leftover]] = defaultdict(list)
     for name in sorted(volume.spec.name for volume in snapshot.table(kinds.VOLUME)):
         team = snapshot.teams.owner_of(name)

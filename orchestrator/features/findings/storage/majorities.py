@@ -1,6 +1,6 @@
 """Reports clusters with the label `swarm.quorum`, such as etcd, that are down because they lost their majority.
 
-A *quorum* is such a cluster, and its *members* are the slots of the services that share the label's value.
+A *quorum* is such a cluster, and its *members* are the replicas of all services that have the same value for that label.
 """
 
 from collections.abc import Iterator, Sequence
@@ -42,7 +42,7 @@ def lost_majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
         needed, missing = majority_of(len(members)), [each for each in members if not each.is_healthy]
         problem = (
             f"is down, because its quorum {quorum.name} has no majority: {_describe_healthy_count(members)}, "
-            f"and it needs {needed}. It lacks {some_of([each.name for each in missing])}"
+            f"and it needs {needed}. These members are not healthy: {some_of([each.name for each in missing])}"
         )
         advice = _advice_to_regain_majority(snapshot, quorum, missing)
         found = finding("service", members[0].service.spec.name, "no-majority", problem, advice, severity=CRITICAL)
@@ -70,9 +70,10 @@ def _advice_to_regain_majority(snapshot: Snapshot, quorum: Quorum, missing: Sequ
 
 
 def add_quorum_state(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> Finding:
-    """Adds the state of the quorum to a finding about one of its members, and returns that finding.
+    """Adjusts a finding about a member of the quorum to the quorum's state, and returns that finding.
 
-    While the other members have a majority, there is no outage, so the finding is at most a warning."""
+    If some members are unhealthy but a majority remains, the finding says so, and is at most a warning. If the majority is
+    lost and the finding is about lost data, its advice is replaced by a warning not to start a member without its data."""
     members = members_of_quorum(snapshot, quorum) if quorum else []
     if quorum is None or all(each.is_healthy for each in members):
         return found
@@ -84,7 +85,7 @@ def add_quorum_state(snapshot: Snapshot, quorum: Quorum | None, found: Finding) 
     elif found.kind in _LOST_DATA_KINDS and _has_lost_majority(members):
         found.advice = (
             "bring its data back: start its host, and let it join again if it was removed. "
-            f"Start no member empty while its quorum {quorum.name} has no majority"
+            f"Do not start any member without its data while its quorum {quorum.name} has no majority"
         )
     return found
 
@@ -101,7 +102,8 @@ def _waits_for_data(member: QuorumMember) -> bool:
 def _is_on_lost_node(snapshot: Snapshot, member: QuorumMember) -> bool:
     """Whether the member's node is down.
 
-    If several nodes fail together, their tasks have no replacements yet. So no task shows that it waits for data."""
+    `_waits_for_data` alone would miss such a member if several nodes fail together, because its task has no replacement yet
+    that could wait for the data."""
     node = snapshot.nodes.get(member.node_id)
     return node is not None and node.status.state == NODE_STATE_DOWN
 

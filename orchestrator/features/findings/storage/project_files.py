@@ -1,6 +1,6 @@
 """Reports data that tasks wrote into their containers, where it is lost at the next restart.
 
-This happens at paths where the Compose file has a bind mount of the project's directory, which the swarm leaves out.
+This happens where the Compose file bind-mounts a path from the project's directory, because the swarm omits such mounts.
 """
 
 from collections.abc import Iterator

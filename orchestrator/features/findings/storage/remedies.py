@@ -1,10 +1,10 @@
-"""Gives a command for each way to continue with a lost or conflicting volume, and says what it loses.
+"""Gives a command for each way to continue with a lost or conflicting volume, and says which data that command loses.
 
 A volume is *lost* if the node with its files is down or no longer has them. It is *in conflict* if another node or a backup
 has writes that it lacks. A *candidate* is a set of files from which it could continue: files that tasks wrote on a node, a
 *copy* (a replica that the swarm keeps on another node), or a backup.
 
-This module also has the command that sets a volume's number of copies, which prevent such a loss.
+This module also builds the command that sets a volume's number of copies, because copies protect against such a loss.
 """
 
 from collections.abc import Iterable, Sequence
@@ -59,7 +59,9 @@ _SINGLE_NODE_CONSTRAINTS = ("node.hostname==", "node.id==")
 
 
 def command_to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: str | None = None) -> str:
-    """The command that sets the volume's number of copies: `volume update`, or `volume create` if the managers store none."""
+    """The command that sets the volume's number of copies.
+
+    This is `volume update`, or `volume create` if the managers have no record of the volume yet."""
     if not volume.id:
         return swarmctl("volume create --copies {} --failover {} {}", count, failover, volume.spec.name)
     command = swarmctl("volume update --copies {} --failover {} {}", count, failover, volume.spec.name)
@@ -67,7 +69,9 @@ def command_to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, fai
 
 
 def empty_start_warning(snapshot: Snapshot, service: Service) -> str:
-    """The warning to print before a command that starts a task without its data. Empty if no other data is at risk."""
+    """The warning to print before a command that starts a task without its data.
+
+    Empty unless the empty start endangers the data of other cluster members, or of services that depend on this one."""
     others = describe_dependents_at_risk(snapshot, [service])
     if quorum_of(service.spec):
         return others + STARTS_EMPTY
@@ -78,7 +82,7 @@ def empty_start_warning(snapshot: Snapshot, service: Service) -> str:
 def volume_recovery_commands(snapshot: Snapshot, volume: Volume) -> str:
     """The commands that let the services of a lost or conflicting volume run again, the best first.
 
-    The text before them says what they lose."""
+    If the commands lose or endanger data, the result begins with a warning that says so."""
     found = sort_newest_first(known_contents(snapshot, volume.spec.name))
     if quorum_writing_to(snapshot, volume):
         return _recovery_for_quorum_member(snapshot, volume, found)
@@ -104,7 +108,10 @@ def _start_empty_command(volume: Volume) -> str:
 def _sort_candidates_for_advice(
     snapshot: Snapshot, volume: Volume, found: Sequence[VolumeContents]
 ) -> list[VolumeContents]:
-    """Sorts the candidates: the files in use first, and copies on nodes that a failover would avoid last."""
+    """Reorders the candidates, which arrive sorted with the newest first.
+
+    If tasks still run on the volume, its current files come first. Copies that a failover would skip, because their files
+    are known to differ, come last."""
     ordered = list(found)
     if runs_despite_newer_backup(snapshot, volume):
         ordered.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))

@@ -1,4 +1,4 @@
-"""Reports replicas that expect the same files, but run on several nodes with a separate volume on each."""
+"""Reports services whose replicas should share files, but run on several nodes with a separate volume on each."""
 
 from collections.abc import Iterator
 

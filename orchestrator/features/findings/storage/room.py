@@ -1,4 +1,4 @@
-"""Reports disks with too little free space to back up a volume, or to take its first *copy*: a replica on another node.
+"""Reports disks with too little free space to back up a volume, or to receive its first *copy*: a replica on another node.
 
 Nothing is reported while a size is unknown.
 """
@@ -23,7 +23,7 @@ from orchestrator.features.findings.finding import NOTE, finding
 def disk_space_finding(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> Finding | None:
     """Reports a volume whose backups or copies lack disk space.
 
-    `spec` has the volume's present settings, or those that a deployment brings."""
+    `spec` is the volume's current spec, or the new spec that a deployment is about to apply."""
     primary = snapshot.nodes.get(volume.home.node_id)
     holders = [primary] if primary else list(nodes_reporting_volume(snapshot, spec.name))
     if len(holders) != 1:

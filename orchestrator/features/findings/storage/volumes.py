@@ -218,7 +218,7 @@ def _describe_imminent_failover(copy: CompleteCopy, seconds_left: float) -> str:
     if abs(seconds_left) > SHORT_WAIT or copy.held.comparison.differing:
         return ""
     when = f"in {math.ceil(seconds_left)} s" if seconds_left > 0 else "now"
-    return f"fails over to {node_name(copy.node)} {when}, with its copy of {_format_copy_time(copy)}"
+    return f"fails over to {node_name(copy.node)} {when}, with a copy that dates from {_format_copy_time(copy)}"
 
 
 def _moving_volume_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
@@ -228,7 +228,7 @@ def _moving_volume_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
     back, held = swarmctl("volume move {} {}", volume.spec.name, here), volume_report_of(node, volume)
     moves = f"moves from {source} to {target}"
     if held.compared_bytes and held.size_bytes and not held.compared_with and not volume.home.HasField("leaving_since"):
-        moves += f"; {min(100, 100 * held.compared_bytes // held.size_bytes)}% of the copy there is compared"
+        moves += f"; {min(100, 100 * held.compared_bytes // held.size_bytes)}% of the copy there has been verified"
     if node is not None and node.spec.availability == types.AVAILABILITY_DRAIN:
         back = swarmctl("node update --availability active {}", node_reference(snapshot, node))
     found = finding(
@@ -257,13 +257,17 @@ def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
         )
     reason = f": {problem}" if problem else "" if len(volume.copies) >= wanted else ": no other node can hold one"
     is_busy = not reason and all(can_receive_volume(snapshot.nodes.get(copy.node_id)) for copy in volume.copies)
-    newest = f", the newest of {_format_copy_time(copies[0])} on {node_name(copies[0].node)}" if copies else ""
+    newest = (
+        f" (the newest copy is on {node_name(copies[0].node)}, and dates from {_format_copy_time(copies[0])})"
+        if copies
+        else ""
+    )
     found = finding(
         "volume",
         volume.spec.name,
         "copies-late",
         f"has {len(recent)} of {wanted} recent copies{newest}{reason}",
-        remedy if problem else "a copy is under way; a large volume takes long" if is_busy else _NODES,
+        remedy if problem else "wait: a copy is being made, which takes long for a large volume" if is_busy else _NODES,
         severity=WARNING if problem or age >= LATE else NOTE,
     )
     return caused_by(causes, found)
@@ -311,7 +315,9 @@ def _advice_after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: flo
 
 
 def _unusable_copies_finding(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
-    """The finding for a volume whose tasks could not run on the node with its newest copy. Otherwise None."""
+    """The finding for a volume whose tasks could not fail over to the node with its best reachable copy. Otherwise None.
+
+    Either that node lacks another volume that the tasks need, or placement constraints exclude it."""
     copy = best_reachable_copy(snapshot, volume)
     if copy is not None and (other := uncopied_sibling_volume(snapshot, volume, copy.node)):
         problem = f"has a copy, but its tasks also need the volume {other}, which has none"
@@ -319,7 +325,7 @@ def _unusable_copies_finding(snapshot: Snapshot, volume: types.Volume) -> Findin
         return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
     if copy is None or not (allow := commands_to_allow_node_for_volume(snapshot, volume, copy.node)):
         return None
-    problem = f"has its copy on {node_name(copy.node)}, where constraints forbid its tasks"
+    problem = f"has its copy on {node_name(copy.node)}, but placement constraints keep its tasks off that node"
     advice = f"to allow them: {origin_of_constraints(snapshot, volume, copy.node).lasting(allow)}"
     return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
 
@@ -375,7 +381,7 @@ def _advice_to_read_files(snapshot: Snapshot, node: types.Node, volume: str) -> 
 
 
 def files_on_other_nodes_findings(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
-    """Reports the files that other nodes have of a volume that is in use on `node_id`.
+    """Reports other nodes that have files in a volume called `name`, while the volume in use is on `node_id`.
 
     The module `leftovers` reports the files that moves left behind, so they are omitted here. Older files are safe to
     remove once their node has compared them with the volume. So are the files of a replaced member of a cluster such as
@@ -489,7 +495,7 @@ def _volumes_on_other_nodes(
 
 
 def _last_copy_error(snapshot: Snapshot, volume: types.Volume) -> str:
-    """The problem that the primary node reports about its last copy."""
+    """The error with which the primary node's last attempt to copy the volume failed. Empty if it reports none."""
     node = snapshot.nodes.get(volume.home.node_id)
     held = node.description.volumes if node is not None else ()
     return next((each.problem for each in held if each.name == volume.spec.name), "")

@@ -89,7 +89,8 @@ def status_message_with_advice(snapshot: Snapshot, task: Task) -> str:
 def advice_for_data_wait(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy: Remedy) -> str:
     """The advice for a task that waits for its data for the reason in `remedy`.
 
-    `spec` covers the task and its sidecars. Empty if `remedy` names a node that has been removed since."""
+    `spec` is the task's spec, merged with those of its sidecars. The result may be empty if `remedy` names a node that
+    has been removed since."""
     service, data = snapshot.services.get(task.service_id) or Service(), remedy.data
     volume = _awaited_volume(snapshot, task, data)
     node, other = snapshot.nodes.get(data.node_id), snapshot.nodes.get(remedy.other_node_id)
@@ -130,7 +131,9 @@ def advice_for_data_wait(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy:
 
 
 def _awaited_volume(snapshot: Snapshot, task: Task, data: SlotData) -> Volume:
-    """The managers' record of the volume that the slot waits for. A blank one if there is none, or `data` is no volume."""
+    """The managers' record of the volume that the task waits for.
+
+    An empty `Volume` if they have no such record, or if `data` is a host directory."""
     is_volume = data.kind == SlotData.KIND_VOLUME
     return (snapshot.volumes.in_slot(data.name, task.service_name, task.slot) if is_volume else None) or Volume()
 
@@ -203,7 +206,7 @@ def _commands_to_remove_node(snapshot: Snapshot, node: Node) -> str:
 
 
 def _slot_volumes_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> list[str]:
-    """The names of the slot's plain volumes on the same node as `data`: those that were never copied, backed up or moved.
+    """The names of the slot's volumes that are on the same node as `data`, and were never copied, backed up or moved.
 
     If `data` is a volume, the result always includes it."""
     plain = [each.name for each in volume_locations_of_slot(snapshot, task, spec) if each.node_id == data.node_id]
@@ -214,7 +217,9 @@ def _slot_volumes_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: 
 
 
 def _directory_reference(snapshot: Snapshot, task: Task, directory: PinningDirectory) -> str:
-    """How a command names the directory: `web:/srv`, or `web.2:/srv` if that could mean several slots."""
+    """The argument that selects this host directory in `volume promote`, such as `web:/srv`.
+
+    It includes the slot, as in `web.2:/srv`, if another slot is also cut off from that directory on a different node."""
     alike = (
         other for other in directories_pinning_service(snapshot, directory.service) if str(other) == str(directory)
     )
@@ -242,7 +247,7 @@ def _advice_to_run_task_with_its_data(
     elif allow := command_to_allow_node(service, node):
         yield f"allow it to run on that node: {origin_of_settings(snapshot, service.spec.labels).lasting(allow)}"
     elif not may_move:
-        yield "remove what keeps it from running on that node"
+        yield "change that node or the service's requirements, so that the stated reason no longer excludes the node"
 
 
 def _volume_promote_arguments(snapshot: Snapshot, task: Task, service: Service, names: Sequence[str]) -> Iterator[str]:
@@ -275,7 +280,7 @@ def _commands_to_bring_volume_to_node(
         return
     restore = swarmctl("volume restore --restart --node {} {} < ARCHIVE", node, name)
     lead = f"{MAY_REPLICATE}Then, without" if may_belong_to_cluster_member(snapshot, volume) else "without"
-    yield f"{lead} the writes since your archive: {restore}"
+    yield f"{lead} the writes made after your backup ARCHIVE: {restore}"
     yield f"without its contents; {others}To accept that: {empty}" if others else f"without its contents: {empty}"
 
 

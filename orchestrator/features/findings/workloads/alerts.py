@@ -1,7 +1,8 @@
 """Reports alerts that fire, and PromQL expressions that have no effect.
 
-A *reading* is Prometheus's last result for one expression; `prometheus.expression_watch` collects them. These findings are
-about what a service does, and not about the swarm. So they have `Finding.from_metrics`.
+A *reading* is Prometheus's last result for one expression; `prometheus.expression_watch` collects them. Its *trouble*
+says why the expression has no effect. All these findings have the flag `Finding.from_metrics`, because they are about a
+service's own behaviour and not about the swarm.
 """
 
 from collections.abc import Iterator, Mapping
@@ -114,7 +115,7 @@ def _expression_result_findings(
         severity = NOTE if reading.trouble is ExpressionProblem.NO_METRIC else WARNING
         yield from _bad_expression_findings(name, f"cannot fire its alert {alert.name}", reading, severity)
     if AUTOSCALING in own:
-        yield from _bad_expression_findings(name, "cannot scale by its expression", own[AUTOSCALING], WARNING)
+        yield from _bad_expression_findings(name, "cannot use its autoscaling expression", own[AUTOSCALING], WARNING)
     if SLOW in own and (since := own[SLOW].firing_since):
         problem = "responds slowly: more than 5% of its requests take longer than 2.5 s"
         advice = f"`{swarmctl('dashboard')}` shows its latency and its load"

@@ -51,9 +51,9 @@ def causes_for_outage_of(service_name: str) -> Causes:
 
 
 def causes_of_missing_tasks(snapshot: Snapshot, service: types.Service, now: float) -> Causes:
-    """The findings that explain why slots of the service have no healthy task. Empty unless they explain all these slots.
+    """The findings that explain why slots of the service have no healthy task. Empty if a slot is unexplained.
 
-    `now` is the wall-clock time."""
+    Only the first MAX_EXAMINED such slots are checked. `now` is the wall-clock time."""
     if (awaited := awaited_dependency(snapshot, service, now)) is not None:
         return causes_for_outage_of(awaited.spec.name)
     slots = (tasks for _, tasks in snapshot.tasks.slots(service.id) if _lacks_healthy_task(snapshot, tasks))
@@ -70,7 +70,7 @@ def _lacks_healthy_task(snapshot: Snapshot, slot: Sequence[types.Task]) -> bool:
 
 
 def _causes_in_slot(snapshot: Snapshot, service: types.Service, slot: Sequence[types.Task], now: float) -> Causes:
-    """Why the slot's newest task is not healthy. `slot` has its tasks, oldest first."""
+    """The findings that explain why the slot's newest task is not healthy. `slot` lists the slot's tasks, oldest first."""
     task = next(filter(is_wanted, reversed(slot)))
     if (remedy := remedy_of(task)) is not None:
         return _causes_of_wait_for_data(snapshot, remedy)
@@ -86,7 +86,9 @@ def _causes_in_slot(snapshot: Snapshot, service: types.Service, slot: Sequence[t
 
 
 def _causes_of_wait_for_data(snapshot: Snapshot, remedy: types.Remedy) -> Causes:
-    """Why a task waits for its data. The volume's finding comes first, because it is the nearest cause."""
+    """The findings that explain why a task waits for its data.
+
+    The volume's finding comes before the node's, because it is the more direct cause."""
     if remedy.kind == types.Remedy.KIND_CONFLICT:
         return [cause("volume", remedy.data.name, "contents-conflict")]
     volume, of_node = (
@@ -142,7 +144,9 @@ def add_causes_from_dependencies(
 
 
 def _service_and_its_clients(snapshot: Snapshot, service: types.Service) -> set[str]:
-    """The names of the service, and of those that depend on it or have its address in their settings, also indirectly."""
+    """The names of the service, its clients, their clients, and so on.
+
+    A client is a service that lists another in `depends_on`, or has the other's address in its settings."""
     dependents = defaultdict[str, list[types.Service]](list)
     for each in snapshot.services:
         for dependency in each.spec.depends_on:

@@ -30,7 +30,9 @@ def image_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def _describe_what_needs_image(snapshot: Snapshot, image: Image, running: list[str]) -> str:
-    """Says what needs the image, for example `service web needs`. Empty if nothing needs the image."""
+    """A phrase such as `service web needs`, which names the services, rollbacks or builds that need the image.
+
+    `running` has the names of the services that use the image now. The result is empty if nothing needs the image."""
     if running:
         return f"services {some_of(running)} need" if len(running) > 1 else f"service {running[0]} needs"
     if services := catalog.services_of(snapshot, image):
@@ -68,7 +70,8 @@ def _too_few_image_holders_findings(
         advice = f"bring back node {away}; or {_REBUILD_ADVICE}" if away else _REBUILD_ADVICE
         problem = f"{subject}is not stored for the swarm on any ready node, and {need} it"
         if catalog.is_only_for_rollbacks(snapshot, image):
-            found = finding("image", name, "image-lost", f"{problem}; backups leave it out", "", severity=NOTE)
+            problem += "; backups omit images that only a rollback needs"
+            found = finding("image", name, "image-lost", problem, "", severity=NOTE)
         else:
             found = finding("image", name, "image-lost", problem, advice, severity=CRITICAL if running else WARNING)
         yield caused_by(causes, found)

@@ -1,6 +1,7 @@
 """Reports services whose tasks run, but do not listen on the port of a route or on a published port.
 
-Agents report the suspect tasks with the ports on which they listen. This module checks those against the current routes.
+Each agent reports the tasks that seem not to listen on such a port, with the ports on which they do listen. This module
+compares the reported ports with the service's current routes and published ports.
 """
 
 from collections import defaultdict

@@ -52,7 +52,9 @@ def why_service_is_down(
 def never_restarted_task_findings(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: ServiceTaskCounts
 ) -> Iterator[Finding]:
-    """Reports missing tasks that nothing will start: they exited with 0, or no node can run their global service."""
+    """Reports a service that lacks tasks which the managers will not start.
+
+    Either a task exited with 0 and the restart policy does not restart it, or the service is global and no node can run it."""
     name = service.spec.name
     if service.stopped or is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
         return
@@ -91,7 +93,8 @@ def unready_task(
 ) -> types.Task | None:
     """A task whose container runs but is not ready, or None.
 
-    This includes a restarted task that starts too slowly. A task that starts during an update may take longer."""
+    A restarted task is also returned if it is still starting after RESTART_GRACE_PERIOD plus its health check's start period.
+    That time limit does not apply during an update."""
     if counts.healthy >= counts.left or is_job(service.spec):
         return None
     grace_period = RESTART_GRACE_PERIOD + seconds_of(service.spec.task.container.health.start_period)

@@ -48,14 +48,14 @@ def _majority_on_one_host_findings(snapshot: Snapshot, quorum: Quorum, now: floa
             name,
             "majority-on-one-host",
             f"has {count} of the {len(members)} members of its quorum on {snapshot.nodes.name_of(node_id)} "
-            f"({some_of([member.name for member in there])}), so it stops if that host fails",
+            f"({some_of([member.name for member in there])}), so the quorum loses its majority if that host fails",
             advice,
             severity=WARNING if len(snapshot.nodes) > 1 else NOTE,
         )
 
 
 def _advice_to_allow_other_nodes(snapshot: Snapshot, members: Sequence[QuorumMember], places: Sequence[str]) -> str:
-    """The advice for members that no other node can take. `places` are the nodes that have members."""
+    """The advice for members that cannot move to any other node. `places` has the ids of the nodes of all quorum members."""
     free = sorted(
         (node for node in snapshot.nodes if node.id not in places and can_receive_volume(node)), key=node_name
     )
@@ -68,5 +68,5 @@ def _advice_to_allow_other_nodes(snapshot: Snapshot, members: Sequence[QuorumMem
             )
             if not all(each.allows(node) for each in by_name):
                 allow = origin_of_settings(snapshot, service.spec.labels).lasting(command_to_allow_node(service, node))
-                return f"a constraint keeps them off {node_name(node)}. To remove it: {allow}"
+                return f"a constraint keeps these members off {node_name(node)}. To remove the constraint: {allow}"
     return "add or activate another node that meets their constraints, and give each member its own volume"

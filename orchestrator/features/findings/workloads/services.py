@@ -235,7 +235,7 @@ def _blocked_update_or_drain_findings(
 def _slow_start_findings(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: ServiceTaskCounts, now: float
 ) -> Iterator[Finding]:
-    """Reports a service that is stalled, down, not ready or still starting, although its tasks have not failed."""
+    """Yields at most one finding for a service whose tasks have not failed: it is stalled, down, not ready or starting."""
     name, missing, unplaced = service.spec.name, _lacks_tasks(found), _unplaced_tasks(tasks)
     reason = stall_reason(snapshot, service, now) if missing or _is_updating(service) else ""
     lacks_node = bool(unplaced or (reason and nodes_keeping_old_tasks(snapshot, service)))
@@ -300,7 +300,7 @@ def _severity_of_missing_tasks(service: types.Service, found: ServiceTaskCounts)
 
 
 def _slow_stop_findings(snapshot: Snapshot, service: types.Service, now: float) -> Iterator[Finding]:
-    """Reports old tasks that take long to stop, with the latest deadline.
+    """Reports the service's tasks that take long to stop, and the time by which the last of them must have stopped.
 
     Sidecars are omitted, because they only wait for their main task."""
     name, tasks = service.spec.name, snapshot.tasks.of_service(service.id)
@@ -319,7 +319,7 @@ def _stopped_finding(service: types.Service) -> Finding:
     if service.restore_stop.stack:  # the stack has a finding of its own
         return finding("service", name, "stopped", "is stopped for the restore of its stack", "", severity=NOTE)
     if service.HasField("restore_stop"):  # a start now would disturb the restore
-        return finding("service", name, "stopped", "is stopped for the restore of a volume", "wait until that ends")
+        return finding("service", name, "stopped", "is stopped for the restore of a volume", "wait for the restore")
     return finding("service", name, "stopped", "is stopped", swarmctl("service start {}", name), severity=NOTE)
 
 
@@ -329,7 +329,9 @@ def _routes_in_maintenance(spec: types.ServiceSpec) -> list[str]:
 
 
 def _closed_route_findings(spec: types.ServiceSpec) -> Iterator[Finding]:
-    """Reports URL paths whose protected route was removed. They answer 503, because a wider public route would expose them."""
+    """Reports URL paths whose access-restricted route was removed.
+
+    The proxy answers 503 for these paths, because a public route for a parent path would otherwise expose them."""
     if closed := list(filter(is_closed, spec.routes)):
         problem = (
             f"answers 503 at {some_of([route_name(each) for each in closed])}, because its protected route was removed"
@@ -407,7 +409,9 @@ def _advice_after_rollback(snapshot: Snapshot, service: types.Service) -> str:
 
 
 def _secret_or_config_update_to_repeat(snapshot: Snapshot, service: types.Service) -> str:
-    """The `secret update` or `config update` command to repeat, if that caused the failed update. Otherwise empty."""
+    """The `secret update` or `config update` command that started the service's failed update.
+
+    Empty if the update came from a stack's release, or did not replace a secret or config."""
     last = next((edit for edit in reversed(service.edits) if edit.revision_id != edit.served_revision_id), None)
     if last is None or last.release or (failed := snapshot.revisions.get(last.revision_id)) is None:
         return ""
@@ -425,7 +429,9 @@ def _secret_and_config_ids(task: types.TaskSpec) -> dict[str, str]:
 def _data_on_other_nodes_findings(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float
 ) -> Iterator[Finding]:
-    """Reports volumes of a single-replica service that also exist on other nodes, if its task started recently."""
+    """Reports the local volumes of a single-replica service that also have files on nodes other than its task's node.
+
+    They are reported only for MOVED_FOR seconds after the task started."""
     named = [name for name in local_volume_names(snapshot, service.spec.task, with_fresh=False) if "{{" not in name]
     if (
         not named

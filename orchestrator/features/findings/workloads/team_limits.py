@@ -64,7 +64,7 @@ def _no_limits_findings(cluster: types.Cluster | None) -> Iterator[Finding]:
             "Teams have no default limits, and can reach private networks and a cloud's credentials",
             f"allow what they need with `{swarmctl('team update --allow-add egress=CIDR TEAM')}`, then run "
             f"`{swarmctl('swarm update --team-limits')}`; "
-            f"or keep them off on purpose: {swarmctl('swarm update --no-team-limits')}",
+            f"or confirm that you want no default limits: {swarmctl('swarm update --no-team-limits')}",
         )
 
 
@@ -76,16 +76,16 @@ def _refused_destination(snapshot: Snapshot, report: types.LimitReport) -> str:
 
 
 def _refused_egress_finding(team: TeamSpec, service: types.Service, destinations: list[str]) -> Finding:
-    """The finding for a service whose connections were refused.
+    """The finding for a service whose outgoing connections were refused by its team's network limits.
 
-    It is only a note, because the service may work without them."""
+    It is only a note, because the service may work without these connections."""
     allow = swarmctl("team update --allow-add egress={} {}", destinations[:MAX_NAMED], team.name)
     return finding(
         "service",
         service.spec.name,
         "egress-refused",
         f"could not connect to {some_of(destinations)}: hosts and private networks are closed to team {team.name}",
-        f"if it needs that (give the subnet if the address can change), {ADMINISTRATOR_CAN}{allow}",
+        f"if the service needs this access (use a subnet if the address can change), {ADMINISTRATOR_CAN}{allow}",
         severity=NOTE,
     )
 

@@ -2,5 +2,5 @@
 
 It reads an `AcmeJob` from its standard input and writes `AcmeResults`. All calls block. The manager never imports this package.
 
-certbot's `acme` and Lexicon are maintained and pure Python, but they block and would stay in the manager's memory.
+It is a separate process because its libraries, certbot's `acme` and Lexicon, block and would stay in the manager's memory.
 """

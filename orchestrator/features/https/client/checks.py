@@ -26,8 +26,9 @@ from orchestrator.features.https.orders import DEAD_ADDRESS, DNS_RECORD
 TIMEOUT = 5.0  # seconds
 MAX_ADDRESSES = 8  # of each type
 MAX_REDIRECTS = 10
-SKIP_CHECK_ADVICE = "if only the leader cannot reach it, as behind some NAT routers: " + swarmctl(
-    "swarm update --no-acme-check"
+SKIP_CHECK_ADVICE = (
+    "if only the leader cannot reach the address, as behind some NAT routers, skip this check: "
+    + swarmctl("swarm update --no-acme-check")
 )
 _BY_DNS = "name a DNS provider with " + swarmctl("swarm update --acme-dns-secret SECRET")
 _TYPES = ("A", "AAAA")
@@ -95,7 +96,9 @@ def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
         raise DomainProblem(DNS_RECORD, "DNS has no A or AAAA record for it", advice)
     if not (usable := _addresses_authority_can_reach(job, addresses)):
         problem = f"{_describe_record(addresses[0])}, a private address that Let's Encrypt does not use"
-        advice = f"use a public address, or {_BY_DNS}; if the internet sees other records, set --acme-resolver IP"
+        advice = (
+            f"use a public address, or {_BY_DNS}; if public DNS differs, set --acme-resolver IP to a public resolver"
+        )
         raise DomainProblem(DNS_RECORD, problem, advice)
     reached, unchecked, closed = False, "", ""
     for address in usable:
@@ -127,7 +130,9 @@ def _check_address(job: AcmeJob, domain: str, address: str) -> None:
     Raises OSError if port 80 does not answer, and DomainProblem if the answer is not from a proxy of this swarm."""
     token = secrets.token_urlsafe(32)
     url = f"http://{domain}{CHALLENGE_PATH}/{token}"
-    advice = f"point the record to a proxy node, or let that server forward {CHALLENGE_PATH}/; {SKIP_CHECK_ADVICE}"
+    advice = (
+        f"point the record to a proxy node, or make that server forward {CHALLENGE_PATH}/ to one; {SKIP_CHECK_ADVICE}"
+    )
     response = _http_get(job, url, address)
     try:
         response = _follow_redirects(job, url, address, response)
@@ -137,7 +142,9 @@ def _check_address(job: AcmeJob, domain: str, address: str) -> None:
     if response.status == _INVALID_ORIGIN_CERTIFICATE:
         problem = "Cloudflare sends the challenge with TLS, and refuses the proxy's current certificate (error 526)"
         raise DomainProblem(
-            DNS_RECORD, problem, f'turn off "Always Use HTTPS", as the proxy redirects itself; or {_BY_DNS}'
+            DNS_RECORD,
+            problem,
+            f'turn off "Always Use HTTPS" at Cloudflare, as the swarm redirects to HTTPS anyway; or {_BY_DNS}',
         )
     if response.body.strip() != f"{token}.{job.thumbprint}".encode():
         status = f"HTTP {response.status}" if response.status else "not HTTP"
@@ -151,14 +158,16 @@ def _follow_redirects(job: AcmeJob, url: str, address: str, response: _Response)
     followed, ports = 0, _ports_by_scheme(job)
     while response.status in _REDIRECTS:
         if (followed := followed + 1) > MAX_REDIRECTS:
-            raise ValueError(f"more than {MAX_REDIRECTS} redirects follow")
+            raise ValueError(f"there are more than {MAX_REDIRECTS} redirects")
         previous, url = urlsplit(url).hostname, urljoin(url, response.location)
         target = urlsplit(url)
         if target.scheme not in ports or target.port not in (None, *ports.values()) or not target.hostname:
-            raise ValueError(f"the authority does not follow it to {target.scheme}://{target.netloc}")
+            raise ValueError(
+                f"the certificate authority does not follow redirects to {target.scheme}://{target.netloc}"
+            )
         if target.hostname != previous:
             if not (addresses := _addresses_authority_can_reach(job, _resolve_addresses(job, target.hostname))):
-                raise ValueError(f"{target.hostname} has no address that the authority uses")
+                raise ValueError(f"{target.hostname} has no address that the certificate authority can reach")
             address = addresses[0]
         response = _http_get(job, url, address)
     return response

@@ -68,7 +68,9 @@ def _challenge_record_name(job: AcmeJob, domain: str) -> str:
 
 
 def _lexicon_client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Record | None = None) -> Client:
-    """Lexicon's client for the zone of this record. New records get the TTL of `like`, if it has one. Raises DomainProblem."""
+    """Lexicon's client for the zone of the record `name`. New records get the TTL of the record `like`, if it has one.
+
+    Raises DomainProblem if the provider's settings are invalid, or if a change at Namecheap could delete MX records."""
     settings = _provider_settings(job)
     provider, delegated = settings.pop("provider"), settings.pop("delegated", "").lower().strip(".")
     is_below = f".{name}".endswith((f".{delegated}", f".{delegated}.{lookups.registered_domain(name)}"))
@@ -134,7 +136,7 @@ def _provider_settings(job: AcmeJob) -> dict[str, str]:
             KIND,
             f"the secret {secret} does not exist"
             if secret
-            else "a wildcard needs a DNS provider, and the swarm has none",
+            else "a wildcard certificate needs a DNS provider, and the swarm has none",
             "store lines such as provider=cloudflare and auth_token=TOKEN in a secret, and run: "
             + swarmctl("swarm update --acme-dns-secret SECRET"),
         )
@@ -179,9 +181,10 @@ def publish_txt_record(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
 
 
 def update_addresses(job: AcmeJob, name: str) -> None:
-    """Adds the addresses of healthy proxies to the name's DNS records, and then removes the unwanted ones.
+    """Adds the addresses of healthy proxies to the name's DNS records, and then removes the unwanted addresses.
 
-    It makes all changes that it can, and then raises the first DomainProblem if there was one."""
+    Those are the addresses of failed proxies and of the swarm's other nodes. It makes all changes that it can, and then
+    raises the first DomainProblem if there was one."""
     problems: list[DomainProblem] = []
     for type_, version in (("A", 4), ("AAAA", 6)):
         if healthy := [address for address in job.records.healthy if ip_address(address).version == version]:
@@ -222,8 +225,9 @@ def _update_records_of_type(job: AcmeJob, name: str, type_: str, healthy: list[s
 
 @contextlib.contextmanager
 def _provider_session(job: AcmeJob, name: str, like: Record | None = None) -> Iterator[tuple[Provider, str]]:
-    """Logs in to the DNS provider. Yields the provider, and `name` as it spells it ("@" for a bare domain). Raises
-    DomainProblem."""
+    """Logs in to the DNS provider. Yields the provider, and the record's name in the form that the provider expects.
+
+    Some providers expect "@" for the zone's apex. Turns the errors of the login and of the block into a DomainProblem."""
     client = _lexicon_client(job, name, ADDRESS_TTL, like)
     with _provider_errors_as_problems(job, "did not update the records"), client as records:
         is_at = client.provider_name in _APEX_IS_AT and name == records.provider.domain

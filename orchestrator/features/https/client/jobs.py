@@ -53,9 +53,10 @@ def _check_domain(job: AcmeJob, domain: str) -> AcmeResult:
 
 
 def _check_http_or_dns(job: AcmeJob, domain: str) -> str:
-    """Checks that HTTP-01 or else DNS-01 can work for the domain. Raises DomainProblem.
+    """Checks that the domain can pass HTTP-01, or else DNS-01. Raises DomainProblem if it can pass neither.
 
-    Returns an IPv6 address that could not be checked, or ""."""
+    It also raises, without trying DNS-01, if some of the domain's addresses reach a proxy and others do not answer. Returns
+    an address of the domain that this host cannot check because it lacks IPv6, or ""."""
     try:
         return checks.check_domain(job, domain)
     except DomainProblem as problem:

@@ -34,8 +34,9 @@ def ask_resolver(job: AcmeJob, name: str, type_: str) -> list[str]:
 
 
 def ask_name_servers(job: AcmeJob, name: str, type_: str) -> list[str]:
-    """Returns the records of exactly this name from the first of its zone's name servers that responds, or else from
-    the resolver."""
+    """Returns the name's records from the first of its zone's name servers that responds, without following CNAMEs.
+
+    If no name server responds, returns the resolver's answer."""
     return next(uncached_answers(job, name, type_))
 
 

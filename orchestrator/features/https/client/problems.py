@@ -7,8 +7,9 @@ MAX_TEXT = 500  # characters; much of the text comes from other servers
 
 
 class DomainProblem(Exception):
-    """Says why the check of a domain, its order or the update of its records has failed. `result` reports that to the
-    leader."""
+    """Says why checking a domain, ordering its certificate or updating its DNS records has failed.
+
+    `result` holds the problem in the form that the ACME client returns to the leader."""
 
     def __init__(self, kind: str, problem: str, advice: str = "", *, retry_after: float = 0.0) -> None:
         super().__init__(problem)

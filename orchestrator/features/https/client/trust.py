@@ -1,4 +1,7 @@
-"""Lets the ACME client and lexicon accept the same CAs as the rest of the swarm. Both call through `requests`."""
+"""Makes `requests` trust the same CAs as the rest of the swarm.
+
+The ACME client sends its HTTP requests with that library, and so does lexicon, the library for the APIs of DNS providers.
+"""
 
 from functools import cache
 from typing import Any

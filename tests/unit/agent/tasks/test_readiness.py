@@ -36,7 +36,15 @@ async def test_the_timeout_counts_from_the_last_write_up_to_ten_timeouts(
     ("route", "old", "has_deadline", "sockets", "state", "seconds", "text"),
     [
         (80, [], True, "0.0.0.0:80", RUNNING, 25, ""),
-        (80, [], True, "", FAILED, 60, "not ready after 60 s (--start-timeout, x-start-timeout): port 80 is closed"),
+        (
+            80,
+            [],
+            True,
+            "",
+            FAILED,
+            60,
+            "not ready after 60 s (set by --start-timeout or x-start-timeout): port 80 is closed",
+        ),
         (80, [], True, "127.0.0.1:80", FAILED, 60, "only on 127.0.0.1:80"),
         (80, [], True, "0.0.0.0:81", FAILED, 60, "only on port 81"),
         (80, [], False, "0.0.0.0:81", RUNNING, 35, "when it started: port 80 is closed"),

@@ -146,7 +146,10 @@ async def test_a_long_drain_shows_in_the_status_while_it_lasts(agents: Agents, p
     host.data_plane.connections, host.runtime.obeys = connections, False
     tasks.apply(world(make_task(desired=SHUTDOWN, attached=True), container=container, index=2))
     await until(lambda: host.runtime.held["t1"].signals)
-    waiting = "running; its stop signal waits up to 120 s for connections in use", types.TASK_CAUSE_AWAITS_CONNECTIONS
+    waiting = (
+        "running; waiting up to 120 s for active connections to finish before it stops",
+        types.TASK_CAUSE_AWAITS_CONNECTIONS,
+    )
     assert (waiting in seen) == is_shown
     assert "waits" not in host.sink.last("t1").message
 

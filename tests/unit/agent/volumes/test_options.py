@@ -40,7 +40,7 @@ async def test_passwords_of_volumes_stand_in_no_command_line(program: Any, tmp_p
 
 async def test_errors_of_mounts_name_no_password(program: Any, tmp_path: Path) -> None:
     program("exec sleep 60")
-    with pytest.raises(FailedPrecondition, match="this took longer than") as caught:
+    with pytest.raises(FailedPrecondition, match="mounting took longer than") as caught:
         await mounting.mount(SHARE, tmp_path / "data", timeout=0.2)
     assert "se#" not in str(caught.value)
 
@@ -67,7 +67,7 @@ async def test_the_kernel_gets_the_addresses_of_file_servers(options: dict[str, 
     assert found.replace("::1", "127.0.0.1") == expected
 
 
-@pytest.mark.parametrize(("host", "reason"), [("nas", "Name or service not known"), ("nas..home", "it is no valid")])
+@pytest.mark.parametrize(("host", "reason"), [("nas", "Name or service not known"), ("nas..home", "it is not a valid")])
 async def test_an_unknown_file_server_is_named(monkeypatch: pytest.MonkeyPatch, host: str, reason: str) -> None:
     resolve = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda *call: resolve(*call[:5], socket.AI_NUMERICHOST))  # no DNS

@@ -51,7 +51,7 @@ def test_login_is_a_guard_that_needs_its_team_and_the_console(swarm: Swarm) -> N
     swarm.run("service create -d --domain a.test web")
     for option, reason in (("login=shop", "names no team"), ("login=A/b", "@admins"), ("login=", "no such guard")):
         assert reason in said(swarm, f"service update -d --domain a.test,{option} web", fails=True)
-    closed = "is closed at a.test"
+    closed = "lets no visitor in at a.test"
     assert closed in said(swarm, "service update -d --image next --domain a.test,login=@admins web")
     assert closed not in said(swarm, "console enable --domain c.test")
     swarm.run("service rollback -d web")

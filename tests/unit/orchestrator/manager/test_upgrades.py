@@ -86,10 +86,10 @@ async def test_a_snapshot_is_written_at_the_agreed_level() -> None:
 def test_what_a_newer_version_wrote_stops_an_older_one() -> None:
     newer = SUPPORTED + 1
     written = Snapshot().with_changes([Create(types.Cluster(id="c1", epoch=1, feature_level=newer))])
-    with pytest.raises(NewerVersion, match=f"the Raft snapshot has schema {newer}.*update it"):
+    with pytest.raises(NewerVersion, match=f"the Raft snapshot, which has feature level {newer}.*update it"):
         Store().restore(1, persistence.dump(written, ()))
     with pytest.raises(
-        NewerVersion, match=f"entry 7 of the log has schema {newer}, this manager knows up to {SUPPORTED}"
+        NewerVersion, match=f"entry 7 of the log, which has feature level {newer}:.*supports up to {SUPPORTED}"
     ) as stopped:
         Store().apply(7, Command(schema=newer).SerializeToString())
     assert exit_code(stopped.value) == EXIT_TOO_OLD

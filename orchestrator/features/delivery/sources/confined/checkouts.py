@@ -44,7 +44,7 @@ class Checkout:
 
     The methods raise RepositoryUnreadable, CommitRefused and OSError.
 
-    If `is_partial`, Git fetches only the files that it needs, if the server allows that."""
+    With `is_partial`, Git makes a partial clone where the server supports it: it downloads only the files it checks out."""
 
     def __init__(
         self, remote: Remote, credentials: Credentials, commit: str, directory: Path, *, is_partial: bool = False
@@ -135,7 +135,9 @@ class Checkout:
         if nesting > MAX_NESTING:
             raise CommitRefused(f'the submodule "{directory}" is nested more than {MAX_NESTING} deep; {_SKIP}')
         if directory.resolve() != directory.absolute():  # it could overwrite the settings of Git
-            raise CommitRefused(f'the submodule "{directory}" is behind a symbolic link; remove one of them')
+            raise CommitRefused(
+                f'the path of the submodule "{directory}" contains a symbolic link; remove the link or the submodule'
+            )
         try:
             checkout = Checkout(remote, self._credentials, commit, directory)
             checkout._fetch_commit()
@@ -159,7 +161,9 @@ class Checkout:
         return dict(entry.partition("\n")[::2] for entry in listed.split("\0"))
 
     def _submodules_to_check_out(self, entries: Sequence[str], path: str) -> Iterator[Submodule]:
-        """Yields the submodules to check out. `entries` are the lines of `ls-tree`."""
+        """Yields the submodules among the `ls-tree` lines `entries`, except those with `update = none` in .gitmodules.
+
+        Raises CommitRefused if a submodule has no URL, or is on another server than this repository."""
         links = [each.split("\t", 1) for each in entries if each.startswith("160000 ")]
         settings = self._read_git_config(".gitmodules") if links else {}
         sections = {Path(value): key.removesuffix(".path") for key, value in settings.items() if key.endswith(".path")}

@@ -1,8 +1,8 @@
 """`python -m orchestrator.features.delivery.sources.confined.fetching` polls a repository from within a sandbox.
 
-It reads a job from its input, and prints the poll's result; both are JSON. The job has `known_commit`, which the last poll
-found. If the branch has moved on, and a file system for the checkout is mounted, this checks out the repository's directory
-`path` there, without `.git`.
+It reads a job from its input, and prints the poll's result; both are JSON. The job's `known_commit` is the commit that the
+last poll found. If the branch now has another commit, and a file system is mounted at WORKSPACE, the program checks the commit
+out there, without `.git`. The job's `path` may limit the checkout to one directory of the repository.
 """
 
 import json
@@ -36,7 +36,9 @@ def _resolve_ref(url: str, branch: str) -> tuple[str, str]:
         if ref in commits:
             return ref, commits.get(f"{ref}^{{}}", commits[ref])  # an annotated tag has an id of its own
     raise RepositoryUnreadable(
-        f'it has no branch or tag "{branch}"' if branch else "it has no default branch; push, or give --branch"
+        f'it has no branch or tag "{branch}"; choose another with `source update --branch`'
+        if branch
+        else "it has no default branch; push a first commit, or choose a branch with `source update --branch`"
     )
 
 

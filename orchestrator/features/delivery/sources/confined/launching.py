@@ -1,10 +1,11 @@
 """`python launching.py CHANNEL FILE…` runs the container of a sandbox with crun or runc. The arguments are file descriptors.
 
-`unshare` starts it as the first process of new PID, mount and network namespaces. So the container's processes and files
-vanish with it, however it exits. The container shares its network, which has only listening sockets.
+`unshare` starts this program as the first process of new PID, mount and network namespaces. So the container's processes and
+files vanish whenever the program exits. The container shares the network namespace, in which it can reach only the listening
+sockets that this program opens on the loopback interface.
 
-The caller sends the settings through the channel, and gets those sockets back. When the caller closes the channel or dies,
-this process removes the container.
+CHANNEL is a Unix socket, through which the caller sends the settings and receives the listening sockets. The container
+inherits each FILE. When the caller closes the channel or dies, this program removes the container.
 """
 
 import fcntl

@@ -113,7 +113,8 @@ class LfsDownloader:
     def replace(self, wanted: Sequence[LfsPointer]) -> None:
         """Replaces the pointers with their files, from the cache or the server.
 
-        Raises RepositoryUnreadable, CommitRefused and OSError."""
+        Raises RepositoryUnreadable if a download fails, CommitRefused if the files do not fit or are at a forbidden URL,
+        and OSError if the disk fails."""
         _LFS_CACHE.mkdir(exist_ok=True)
         missing = [each for each in wanted if not _restore_from_cache(each)]
         if sum(each.size for each in missing) > free_bytes():
@@ -165,7 +166,7 @@ class LfsDownloader:
             target, server = parse_remote(url), _server_of(url)
             if target is None or (target.scheme != "https" and server != self._server):
                 raise _ForbiddenLocation(
-                    f"{server_for_messages(url)}, without HTTPS; let the server name an https:// URL"
+                    f"{server_for_messages(url)}, without HTTPS; configure the Git LFS server to return https:// URLs"
                 )
             sent = {"User-Agent": "git-lfs (swarmd)", **(self._credentials.headers if server == self._server else {})}
             if server == named:  # a redirect to another host gets no token

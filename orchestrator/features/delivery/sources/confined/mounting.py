@@ -1,8 +1,10 @@
 """`python mounting.py IMAGE PLACE USER BYTES FILES` mounts an empty file system for a Git checkout at PLACE.
 
-IMAGE is the descriptor of the file that holds it. USER owns its directories, and BYTES and FILES limit its size.
+IMAGE is the descriptor of the file that backs the file system. If that file cannot be mounted, a tmpfs is used. USER owns the
+directories `files` and `cache`. BYTES limits the size, and FILES limits the number of files on a tmpfs.
 
-`unshare` starts it in a new mount namespace. It prints `ready` or an error, and keeps the namespace until its input ends.
+`unshare` starts this program in a new mount namespace. The program prints `ready` or an error, and after `ready` keeps the
+namespace alive until its input ends.
 """
 
 import os

@@ -18,9 +18,9 @@ _CHATTER = (
     "and the repository exists",
 )  # fmt: skip
 _REASONS = {
-    "Host key verification failed": "its ssh host key is not the pinned one; if it has changed, give --known-hosts",
+    "Host key verification failed": "its ssh host key is not the pinned one; pin a new key with `source update --known-hosts`",
     "Permission denied (": "it refuses the ssh key; add the public key to the repository's deploy keys",
-    "could not read Username": "it wants valid credentials; give --username and --password-stdin",
+    "could not read Username": "it requires a login; give --username and --password-stdin to `source update`",
     "Authentication failed for": "it refuses the credentials; give new ones with `source update --password-stdin`",
     "certificate verif": "its TLS certificate is not trusted; give its CA with --ca-file",
 }
@@ -38,7 +38,7 @@ class CommitTooLarge(CommitRefused):
     def __init__(self) -> None:
         super().__init__(
             f"it exceeds the size limit of {MAX_FILE_BYTES >> 20} MiB for a commit, packed and checked out together "
-            "(a file counts at least 4 KiB); remove files, or follow one directory with --path"
+            "(each file takes at least 4 KiB); remove files, or follow one directory with --path"
         )
 
 
@@ -49,7 +49,9 @@ class Credentials(NamedTuple):
 
 
 def configure_git(job: dict[str, Any]) -> Credentials:
-    """Sets up Git and ssh with the credentials in `job`, and returns those. Git gets its settings through the environment."""
+    """Sets up Git and ssh with the credentials in `job`. Returns the ssh command, HTTP headers and CA file for other clients.
+
+    It writes the keys to /tmp, and puts Git's settings into the environment of this process."""
     for path, text in ((_KEY, job["ssh_key"]), (KNOWN_HOSTS, job["known_hosts"]), (_CA, job["ca_pem"])):
         path.touch(0o600)
         path.write_text(text and f"{text}\n")
@@ -80,7 +82,9 @@ def configure_git(job: dict[str, Any]) -> Credentials:
 
 
 def run(*command: str) -> str:
-    """Runs a command, and returns its output. Raises RepositoryUnreadable, CommitTooLarge."""
+    """Runs a command, and returns its output.
+
+    Raises CommitTooLarge if the command fails for lack of space, and RepositoryUnreadable for any other failure."""
     try:
         done = subprocess.run(command, capture_output=True, check=False)
     except FileNotFoundError:

@@ -1,6 +1,6 @@
 """Updates the *workspace*, the file system with a repository's checkout and Git data, to a new commit.
 
-If the fetch fails or space runs out, it deletes what earlier polls have left there, and tries once more.
+If the fetch fails or space runs out, it empties the workspace. If that held data of earlier polls, it then tries once more.
 """
 
 import errno
@@ -25,7 +25,8 @@ from orchestrator.features.delivery.sources.confined.remotes import parse_remote
 def update_workspace(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -> dict[str, str]:
     """Checks the newest commit out into the workspace, and returns the fields of the poll's result.
 
-    Raises RepositoryUnreadable. After a disk error the workspace may be damaged, so the process exits with an error."""
+    If the commit can never be checked out, the field `refusal` says why. Raises RepositoryUnreadable if Git or a download
+    fails. After a disk error the workspace may be damaged, so the process exits with an error."""
     result = {"commit": head}
     try:
         is_reused = any(Path(CACHE).iterdir())
@@ -45,7 +46,7 @@ def update_workspace(job: dict[str, Any], credentials: Credentials, ref: str, he
         try:
             syncfs(Path(FILES))
         except OSError:
-            sys.exit("the leader cannot write the checkout to its disk; check whether that is full")
+            sys.exit("the leader cannot write the checkout to its disk; check whether the disk is full")
     return result
 
 

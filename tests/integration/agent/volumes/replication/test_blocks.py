@@ -365,7 +365,7 @@ def test_a_patch_stays_inside_the_copy(tmp_path: Path, path: bytes) -> None:
         (
             "xfs",
             (Path, "read_bytes", lambda _: b"2 1 8:0 / /a rw - xfs /dev/a rw,rtdev=/dev/b"),
-            "XFS has a realtime device",
+            "has a realtime device",
         ),
     ],
     indirect=["table"],

@@ -91,7 +91,7 @@ async def test_nothing_is_copied_if_it_does_not_fit(tmp_path: Path, monkeypatch:
     store.path("shop_data").mkdir(parents=True)
     monkeypatch.setattr(store, "size", AsyncMock(return_value=10**15))
     monkeypatch.setattr(cloning, "has_reflinks", lambda *_: False)
-    with pytest.raises(ResourceExhausted, match="the copy needs 1,000,000,000 MB"):
+    with pytest.raises(ResourceExhausted, match="copying the volumes needs 1,000,000,000 MB"):
         await anext(cloning.clone(store, REQUEST, Mock(), SystemClock()))
     assert not store.path("pr_data").exists()
 

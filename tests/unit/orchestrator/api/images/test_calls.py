@@ -219,7 +219,7 @@ def test_a_name_that_hides_docker_hub_is_announced_and_can_be_removed(swarm: Swa
     swarm.create("nginx:1")
     swarm.hosts["m2"].names["nginx:1"] = ONE, 1.0
     (warning,) = swarm.publish("nginx:1", ONE, on="m2").warnings
-    assert "hides the image of that name on Docker Hub, also for the next update of web" in warning
+    assert "own image instead of Docker Hub's, so the next update of web will use it" in warning
     assert pinned(swarm.create("docker.io/library/nginx:1", name="hub"))[:2] == (DIGEST, False)
     assert pinned(swarm.deploy_again())[:2] == (ONE, True)
     with pytest.raises(InUse, match=r'"nginx:1" is used by the service web; .* --force'):

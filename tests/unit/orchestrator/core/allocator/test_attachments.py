@@ -54,7 +54,7 @@ def test_a_request_that_cannot_be_met_is_answered_with_the_reason() -> None:
     unusable = "Address already in use, or not in network front: "
     assert answers(allocate(cluster(*wanted))[0]) == [
         "network nothing not found",
-        "Could not attach to network default: it is not manually attachable",
+        "Could not attach to network default: it is not manually attachable; use a network that was created with --attachable",
         f"{unusable}10.7.0.1",
         f"{unusable}10.8.0.1",
         f"{unusable}x",

@@ -102,7 +102,7 @@ def test_a_service_that_waits_for_a_failed_one_says_why_that_failed() -> None:
     proxy.spec.depends_on.add(service="web", condition=types.DEPENDENCY_CONDITION_HEALTHY)
     found = measure_rollout(snapshot(web, task(1, FAILED, failures=4), proxy), proxy, types.UpdateStatus(), NOW)
     assert found.message.startswith(
-        "service proxy waits because service web did not converge: task web.1 ended (exit code 3)"
+        "service proxy waits for a dependency that has failed: service web did not converge: task web.1 ended (exit code 3)"
     )
 
 
@@ -131,7 +131,7 @@ def test_a_task_that_failed_and_is_not_restarted_ends_the_wait(policy: Any, hist
 def test_tasks_that_did_what_was_asked_are_success(condition: Any) -> None:
     found = measured(service(3, condition=condition), task(1, COMPLETE), task(2, COMPLETE), task(3))
     assert found.outcome == control.OUTCOME_CONVERGED
-    assert found.message == "service web converged: 2 tasks ran to the end, 1 task running"
+    assert found.message == "service web converged: 2 tasks completed successfully, 1 task running"
     assert measured(service(1), task(1, COMPLETE)).outcome == UNDER_WAY, "it will be restarted"
 
 

@@ -28,7 +28,7 @@ def test_nothing_is_in_the_way_where_a_majority_can_write_or_disks_are_not_the_r
 
 def test_the_full_disks_and_the_absent_managers_are_named_with_the_numbers() -> None:
     assert why_no_majority_can_write(voters("wfa")) == (
-        "there is no room on the disk of manager m2 (10.0.0.2:2378), manager m3 (10.0.0.3:2378) cannot be reached: of 3 "
-        "managers only 1 could store a write and 2 are needed; free some space there"
+        "there is no room on the disk of manager m2 (10.0.0.2:2378), and manager m3 (10.0.0.3:2378) cannot be reached: of 3 "
+        "managers only 1 could store a write and 2 are needed; free some space on each full disk"
     )
     assert "of managers m2 (10.0.0.2:2378) and m3 (10.0.0.3:2378): of 3" in why_no_majority_can_write(voters("wff"))

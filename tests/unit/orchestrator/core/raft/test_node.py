@@ -83,7 +83,7 @@ async def test_one_grows_to_three_and_all_hold_everything(lab: Lab) -> None:
 async def test_a_follower_refuses_and_says_who_leads(lab: Lab) -> None:
     first, second, _ = await lab.grow(3)
     await until(lambda: second.node.leadership().leader_id == first.name)
-    with pytest.raises(Unavailable, match=f"manager {first.name} is; nothing was written"):
+    with pytest.raises(Unavailable, match=rf"the leader is {first.name}\); nothing was written"):
         await second.node.propose(b"x", timeout=5)
     with pytest.raises(Unavailable):
         await second.node.read_barrier(timeout=20)

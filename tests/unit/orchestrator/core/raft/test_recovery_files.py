@@ -144,7 +144,7 @@ def test_a_snapshot_without_its_journal_is_refused() -> None:
     never voted or acknowledged anything since."""
     disk = VirtualDirectory(random.Random(1))
     disk.remove(after_an_install(disk))
-    with pytest.raises(JournalDamaged, match=r"no journal beside it.*let it join again"):
+    with pytest.raises(JournalDamaged, match=r"its Raft log is missing.*let it join again"):
         started(disk, Log())
 
 

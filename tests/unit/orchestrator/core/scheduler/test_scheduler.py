@@ -244,7 +244,8 @@ def test_a_task_whose_image_fits_no_node_says_which_platforms_there_are() -> Non
     web.spec.task.placement.platforms.add(os="linux", architecture="arm64")
     snap, _ = run(snapshot(web, node("n1"), node("n2"), node("n3", architecture="arm"), task(1, web)))
     assert message(snap) == (
-        "no suitable node: 3 nodes have another platform (linux/amd64, linux/arm; the image has linux/arm64, linux/s390x)"
+        "no suitable node: 3 nodes have an unsupported platform "
+        "(linux/amd64, linux/arm; the image has linux/arm64, linux/s390x)"
     )
 
 
@@ -282,7 +283,7 @@ def test_an_older_node_gets_no_task_whose_settings_it_would_drop(monkeypatch: py
     strict.spec.task.container.no_new_privileges = True
     older = node("n1", level=OLDEST)
     assert message(run(snapshot(older, strict, task(1, strict)))[0]) == (
-        "no suitable node: 1 node runs a version that is too old (it does not know container.no_new_privileges)"
+        "no suitable node: 1 node runs a version that is too old (it does not support container.no_new_privileges)"
     )
     both = [task(1, strict), task(2, strict)]
     assert places(run(snapshot(older, node("n2"), strict, *both))[0]) == {1: "n2", 2: "n2"}
@@ -293,7 +294,7 @@ def test_an_older_node_gets_no_task_with_a_grpc_check() -> None:
     orders, older = revision("orders"), node("n1", level=OLDEST)
     orders.spec.task.container.readiness.url = "grpc://localhost:50051"
     said = message(run(snapshot(older, orders, task(1, orders)))[0])
-    assert said.endswith("too old (it does not know container.readiness.url with grpc://)")
+    assert said.endswith("too old (it does not support container.readiness.url with grpc://)")
     assert places(run(snapshot(older, node("n2"), orders, task(1, orders), task(2, orders)))[0]) == {1: "n2", 2: "n2"}
 
 
@@ -318,7 +319,7 @@ def test_replicas_per_node_are_limited() -> None:
     web.spec.task.placement.max_replicas_per_node = 2
     snap, _ = run(snapshot(web, node("n1"), node("n2"), *(task(slot, web) for slot in range(1, 6))))
     assert Counter(places(snap).values()) == {"n1": 2, "n2": 2}
-    assert message(snap) == "no suitable node: 2 nodes have the maximum of replicas (2)"
+    assert message(snap) == "no suitable node: 2 nodes have reached the limit of replicas per node (2)"
 
 
 def test_a_successor_may_take_the_room_of_the_task_that_it_replaces() -> None:

@@ -71,7 +71,7 @@ async def test_a_problem_is_notified_once_and_again_when_it_is_resolved(api: Api
     assert await run_for(api, 500) == []
     await set_state(api, types.NODE_STATE_READY)
     (message,) = await run_for(api, 500)
-    assert message["text"] == "Swarm default: 🟢 over: node host1 is down"
+    assert message["text"] == "Swarm default: 🟢 resolved: node host1 is down"
     assert [each["kind"] for each in message["cleared"]] == ["down"]
 
 

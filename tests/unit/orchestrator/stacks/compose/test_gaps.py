@@ -253,7 +253,7 @@ def test_status_reports_a_gap_until_the_files_are_corrected() -> None:
     earlier = deploy(ingress())
     running = deploy(ingress(INTERNAL), earlier)
     assert problems(running) == [
-        "runs without security settings of its files, which the swarm does not apply: Ingress o: spec.ingressClassName"
+        "runs without these security settings, because the swarm does not apply them: Ingress o: spec.ingressClassName"
     ]
     current = CurrentObjects(services=[Service(spec=spec) for spec in running.services])
     assert problems(restored_stack(earlier, [], current)[0]) == problems(running), "earlier versions kept no record"

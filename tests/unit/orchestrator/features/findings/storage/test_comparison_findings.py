@@ -127,4 +127,4 @@ def test_a_move_shows_the_progress_of_its_comparison() -> None:
     primary = node("w1")
     primary.description.volumes.add(name="rows", generation=1, size_bytes=400, compared_bytes=100)
     (moving,) = found(primary, holder(), volume(next_node="w2"))
-    assert moving.problem == "moves from w1 to w2; 25% of the copy there is compared"
+    assert moving.problem == "moves from w1 to w2; 25% of the copy there has been verified"

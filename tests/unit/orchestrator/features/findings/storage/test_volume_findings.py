@@ -51,7 +51,7 @@ def test_a_failover_is_announced_if_the_lost_node_had_a_lease() -> None:
 def test_late_copies_are_named_with_the_reason() -> None:
     (late,) = found(node("w1", problem="node w2: its disk is full"), node("w2", copied=7200), volume())
     assert late.problem == (
-        "has 0 of 1 recent copies, the newest of 2023-11-14 20:13 UTC on w2: node w2: its disk is full"
+        "has 0 of 1 recent copies (the newest copy is on w2, and dates from 2023-11-14 20:13 UTC): node w2: its disk is full"
     )
 
 
