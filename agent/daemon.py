@@ -368,7 +368,7 @@ class Daemon:
         """The number of tasks and standalone containers, by the digest or the id of their image."""
         member = self.membership.member
         standalone = Counter(one.view.image_id for one in self._engine.all(ContainerOwner.STANDALONE))
-        return standalone if member is None else standalone + member.tasks.count_by_image()
+        return standalone if member is None else standalone + member.tasks.count_unfinished_by_image()
 
     def _running_tasks(self) -> dict[str, str]:
         """The service id of each running task, by task id."""

@@ -173,7 +173,7 @@ async def _report_empty_volumes(member: JoinedNode) -> None:
     """Reports the empty volumes to the managers, and waits briefly until they let the node leave.
 
     A volume is reported as empty only while no task uses it. Without this last report, `node rm` would need --force."""
-    used = await asyncio.to_thread(member.volumes.data_volumes)
+    used = await asyncio.to_thread(member.volumes.named_data_volumes)
     if not any(each.empty for each in used):
         return
     member.primaries.used = used

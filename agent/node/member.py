@@ -277,8 +277,8 @@ class JoinedNode:
             "driver reports": self._report_drivers,
             "port conflicts": self._port_conflicts.run,
             "closed ports": self._closed_ports.run,
-            "connections of teams": self._team_limits.watch_connections,
-            "volumes of teams": self._team_limits.watch_volumes,
+            "connections of teams": self._team_limits.watch_refused_connections,
+            "volumes of teams": self._team_limits.limit_and_watch_volume_sizes,
             "host checks": self.host.run,
             "failure reports": self._report_failed_loops,
         }
@@ -353,7 +353,7 @@ class JoinedNode:
 
     async def _recover(self) -> None:
         """Resumes what an earlier agent process left."""
-        await self._parts.freezer.thaw_all()
+        await self._parts.freezer.thaw_containers_left_frozen()
         await self.data_plane.start()
         self.data_plane.attachments.begin(self.session.describe, self.assigned.networks.wait_for_networks)
         await self.tasks.prepare_recovery()

@@ -27,9 +27,9 @@ from agent.host.trash import TRASH
 from agent.volumes import archive
 from agent.volumes.inventory import is_empty, is_named_volume
 from agent.volumes.replication.backups import VolumeBackups
-from agent.volumes.replication.earlier_copies import earlier_copy
+from agent.volumes.replication.earlier_copies import open_copy_at_or_before
 from agent.volumes.replication.freezing import Freezer, Frozen
-from agent.volumes.replication.generations import put_chosen_files_into_use, superseded_name
+from agent.volumes.replication.generations import put_chosen_files_into_use, unused_name_for_replaced_files
 from agent.volumes.replication.snapshots import CONTENT, snapshot
 from agent.volumes.replication.together import capture_with_other_nodes
 from agent.volumes.reports import list_volumes
@@ -73,7 +73,7 @@ class NodeVolumesService(NodeVolumesServicer):
 
     async def Find(self, request: node.FindNodeVolumeRequest, context: Any) -> node.FindNodeVolumeResponse:
         found = await asyncio.to_thread(self.volumes.has_trace_of, _checked(request.name))
-        is_empty = found and await asyncio.to_thread(self.volumes.has_no_files, request.name, request.subpath)
+        is_empty = found and await asyncio.to_thread(self.volumes.is_local_and_empty, request.name, request.subpath)
         return node.FindNodeVolumeResponse(found=found, is_empty=is_empty)
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
@@ -169,7 +169,7 @@ class NodeVolumesService(NodeVolumesServicer):
     async def _backup(self, start: control.VolumeTransfer.Start) -> AsyncGenerator[control.VolumeTransfer]:
         size, name = 0, _checked(start.name)
         if start.HasField("copy_at"):
-            files = earlier_copy(self.volumes, name, start.copy_at)
+            files = open_copy_at_or_before(self.volumes, name, start.copy_at)
         else:
             files = snapshot(self.volumes, name, self.freezer, self.clock)
         async with files as path, aclosing(archive.pack(path)) as pieces:
@@ -219,7 +219,7 @@ class NodeVolumesService(NodeVolumesServicer):
         try:
             volumes.record_if_restored_empty(name, content)
             if exists(volumes.path(name)) and not is_empty(volumes.path(name)):
-                kept = superseded_name(volumes, name, self.clock.wall())
+                kept = unused_name_for_replaced_files(volumes, name, self.clock.wall())
                 volumes.replace_keeping_old(name, content, kept)
             else:
                 volumes.replace(name, content)

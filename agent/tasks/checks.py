@@ -108,7 +108,7 @@ class TaskChecks:
         if not was_running:
             await worker.pod.wait_for_sidecars()
         if not was_running and (delay := seconds_of(container.readiness.delay)):
-            worker.pod.post_own_event(events.NotReady(f"its readiness check begins {delay:g} s after the start"))
+            worker.pod.update_own_readiness(events.NotReady(f"its readiness check begins {delay:g} s after the start"))
             await self._wait_for_initial_delay(container.readiness)
         monitor = worker.container.health_monitor(check, known_healthy=False) if check else None
         if not was_running:
@@ -133,10 +133,10 @@ class TaskChecks:
             self._awaited_ports,
             self._first_deployment_ports,
             self._find_failing_route,
-            worker.pod.post_own_event,
+            worker.pod.update_own_readiness,
             self._start_timeout,
             worker.task.expected.has_deadline,
-            self._is_database_without_timeout,
+            self._is_starting_database_without_timeout,
             self._last_write,
         )
 
@@ -153,7 +153,7 @@ class TaskChecks:
         return self._worker.status.state < types.TASK_STATE_RUNNING
 
     @property
-    def _is_database_without_timeout(self) -> bool:
+    def _is_starting_database_without_timeout(self) -> bool:
         """Whether the task is a starting database whose spec names no start timeout. Such a task may take any time."""
         return self._is_starting and is_database_without_start_timeout(self._worker.task, self._spec)
 
@@ -161,7 +161,7 @@ class TaskChecks:
         """Whether a new version may still be converting its data files, so that its health check cannot pass yet."""
         now, written_at = self._clock.monotonic(), self._last_write()
         has_time = not is_start_timeout_over(self._start_timeout, now - self.started_at, now - written_at)
-        return self._is_database_without_timeout or (self._is_starting and written_at > -inf and has_time)
+        return self._is_starting_database_without_timeout or (self._is_starting and written_at > -inf and has_time)
 
     async def _wait_for_initial_delay(self, check: types.HealthConfig) -> None:
         if (left := self.started_at + seconds_of(check.delay) - self._clock.monotonic()) > 0:

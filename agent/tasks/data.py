@@ -37,7 +37,7 @@ from agent.containers.container import Container
 from agent.containers.launch import Launch
 from agent.containers.traffic import count_traffic, has_sent_data
 from agent.tasks.events import Report
-from agent.tasks.inheritance import inherited_volume_names
+from agent.tasks.inheritance import existing_inherited_volume_names
 from agent.volumes import guard
 lazy from agent.volumes.additions import DataFiles, list_data_files
 
@@ -94,7 +94,7 @@ class DataChangeTracker:
 
         These are the named volumes in `written`, and the anonymous volumes that the task inherits."""
         named = (name for name in written if not name.startswith("anonymous."))
-        return sorted({*named, *inherited_volume_names(self._task, self._store)})
+        return sorted({*named, *existing_inherited_volume_names(self._task, self._store)})
 
     def _snapshot_names_by_volume(self, names: Iterable[str]) -> dict[str, str]:
         """The names of the snapshots that the task needs, by volume."""
@@ -132,10 +132,12 @@ class DataChangeTracker:
             self._namespace = first.paths.network_namespace  # otherwise clients may come through a Unix socket
         if not self._may_have_run:
             with suppress(OSError, SwarmError):  # then the files are reported as changed
-                await self._record_fingerprints(names, main.spec.container)
+                await self._record_fingerprints_and_count_traffic(names, main.spec.container)
         self._may_have_run = self._has_begun = True
 
-    async def _record_fingerprints(self, names: Iterable[str], container: types.ContainerSpec) -> None:
+    async def _record_fingerprints_and_count_traffic(
+        self, names: Iterable[str], container: types.ContainerSpec
+    ) -> None:
         """Records fingerprints of the data files before the task starts. Raises OSError, SwarmError."""
         binds = data_directories(container, is_database=not self._is_undeclared_service)
         # Unless it is a cache, a volume holds data wherever it is mounted.
@@ -159,7 +161,7 @@ class DataChangeTracker:
 
         A database does not start without its snapshots, so an error is raised. An undeclared service starts, and its status
         reports the error."""
-        from agent.volumes.upgrades import take_snapshots
+        from agent.volumes.upgrades import take_database_snapshots
 
         store, freezer, own = self._store, self._backends.freezer, self._task.id
         names = list(snapshots)
@@ -176,7 +178,7 @@ class DataChangeTracker:
                 yield
 
         try:
-            await take_snapshots(store, snapshots, quiesce, self._backends.clock)
+            await take_database_snapshots(store, snapshots, quiesce, self._backends.clock)
         except (OSError, SwarmError) as error:
             if self._is_undeclared_service:
                 self._snapshot_problem = f"no snapshot of {', '.join(names)} was taken: {error}"
@@ -239,7 +241,7 @@ class DataChangeTracker:
             self._files_before, self._has_only_added = None, False
             return self._outcome
         before, self._fingerprints_before, self._has_only_added = self._fingerprints_before, {}, False
-        from agent.volumes.upgrades import restore
+        from agent.volumes.upgrades import restore_database_snapshots
 
         try:
             await self._backends.runtime.delete(self._task.id)  # a step may still run
@@ -252,9 +254,13 @@ class DataChangeTracker:
             changed = {path for path in before if after[path] != before[path]}
             is_covered = changed <= set(map(self._store.path, self._snapshots))
             is_undoable = bool(changed) and is_covered and await self._are_changes_unseen_by_others()
-            outcome = data_outcome(self._task, status, may_differ=bool(changed) or not before, is_undoable=is_undoable)
+            outcome = decide_data_outcome(
+                self._task, status, may_differ=bool(changed) or not before, is_undoable=is_undoable
+            )
             if outcome == types.DATA_OUTCOME_RESTORED:
-                await restore(self._store, self._snapshots, self._is_only_volume_user, self._backends.clock)
+                await restore_database_snapshots(
+                    self._store, self._snapshots, self._has_had_exclusive_volume_access, self._backends.clock
+                )
             self._outcome = outcome  # only now, because the restore may fail
             if outcome == types.DATA_OUTCOME_RESTORED:
                 # Otherwise a failover would start the old version on a copy of the converted files.
@@ -271,13 +277,13 @@ class DataChangeTracker:
 
     async def _are_changes_unseen_by_others(self) -> bool:
         """Whether it is certain that no client and no other node has seen the changed files."""
-        if self._namespace is None or not self._is_only_volume_user():
+        if self._namespace is None or not self._has_had_exclusive_volume_access():
             return False
         if guard.has_expired(self._backends.directories.run, self._task.id):
             return False  # a copy with the changed files may have become the volume
         return not await has_sent_data(self._namespace)
 
-    def _is_only_volume_user(self) -> bool:
+    def _has_had_exclusive_volume_access(self) -> bool:
         """Whether only this task's program can have used the volumes since their snapshots.
 
         That is so if no other container has mounted them, and no user has entered the container, as with `exec` or `cp`."""
@@ -295,7 +301,7 @@ def has_ended_early(final: types.TaskStatus) -> bool:
     return is_early or not final.HasField("running_since")
 
 
-def data_outcome(
+def decide_data_outcome(
     task: types.Task, final: types.TaskStatus, *, may_differ: bool, is_undoable: bool
 ) -> types.DataOutcome.ValueType:
     """Decides whether the files of a task that has ended early are UNCHANGED, stay CHANGED, or must be RESTORED.
@@ -328,7 +334,7 @@ async def _fingerprints(paths: Iterable[Path], known: Mapping[Path, str]) -> dic
     return {path: known.get(path) or await fingerprint(path) for path in paths}
 
 
-def report_while_checking_files(status: types.TaskStatus) -> Report:
+def report_for_pending_file_check(status: types.TaskStatus) -> Report:
     """The report for a task that has exited, while the node still checks whether the task changed its files."""
     message = "exited; its node is checking whether the task changed its data files"
     return Report(status.state, message, health=types.HEALTH_STATE_UNHEALTHY, cause=types.TASK_CAUSE_NOT_READY)

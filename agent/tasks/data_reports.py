@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.containers.container import Container
 from agent.tasks.anonymous import AnonymousVolumeScanner, TaskFacts
-from agent.tasks.data import DataChangeTracker, report_while_checking_files
+from agent.tasks.data import DataChangeTracker, report_for_pending_file_check
 from agent.tasks.events import Event
 from agent.tasks.host import TaskHost
 from agent.tasks.launch import TaskLaunch
@@ -113,7 +113,7 @@ class TaskDataReporter:
 
     # -------------------------------------------------------------------------------------------- before the start
 
-    async def watch_writes(self, launch: TaskLaunch) -> None:
+    async def start_watching_writes(self, launch: TaskLaunch) -> None:
         """Starts to watch for writes. Call this between the creation and the start of a step or the container."""
         await self._writes.start_watching(launch)
 
@@ -129,7 +129,7 @@ class TaskDataReporter:
             else wait_for_old_task()
         )
 
-    async def find_anonymous_volumes(self, launch: TaskLaunch) -> None:
+    async def scan_anonymous_volumes_before_start(self, launch: TaskLaunch) -> None:
         """Finds the task's anonymous volumes, because the managers must know them before the task runs."""
         if launch.anonymous.labels or self._worker.task.inherited:
             await self._anonymous.scan()
@@ -142,8 +142,8 @@ class TaskDataReporter:
             self._report_writes,
             self._watch_that_files_are_only_added,
             self._track_last_write_until_ready,
-            self._watch_anonymous_volumes,
-            self._record_ready_time,
+            self._scan_and_report_anonymous_volumes,
+            self._wait_and_record_ready_time,
         )
 
     async def check_whether_files_were_only_added(self) -> None:
@@ -166,7 +166,7 @@ class TaskDataReporter:
     async def _report_writes(self) -> None:
         worker = self._worker
         await self._resume_watching_writes()
-        await self._writes.report_changes(
+        await self._writes.watch_and_report_changes(
             lambda: worker.update_status(self._writes.add_to_status(worker.status), urgent=True)
         )
 
@@ -192,13 +192,13 @@ class TaskDataReporter:
         if worker.spec is not None and is_timed and not has_no_start_timeout(worker.task):
             await self._writes.track_last_write_until_ready(self._new_launch(worker.spec), worker.until_running)
 
-    async def _watch_anonymous_volumes(self) -> None:
+    async def _scan_and_report_anonymous_volumes(self) -> None:
         worker = self._worker
         async for _ in self._anonymous.scan_repeatedly():
             if (status := self._anonymous.add_to_status(worker.status)) != worker.status:
                 await worker.update_status(status, urgent=True)
 
-    async def _record_ready_time(self) -> None:
+    async def _wait_and_record_ready_time(self) -> None:
         """Records when the task first opens a port or passes its check.
 
         The scanner of anonymous volumes needs that time, to tell the writes of the task's start from later ones."""
@@ -215,7 +215,7 @@ class TaskDataReporter:
 
     # ----------------------------------------------------------------------------------------------- after its end
 
-    async def check_data_at_exit(self, final: types.TaskStatus) -> None:
+    async def check_and_preserve_data_at_exit(self, final: types.TaskStatus) -> None:
         """Looks for the task's writes a last time, and renames its written anonymous volumes so that they outlive it.
 
         After an upgrade, it also compares the files with their earlier state, restores the snapshots if that is safe, and
@@ -225,7 +225,7 @@ class TaskDataReporter:
             if self._upgrade.will_compare_files(final):  # meanwhile it must not outlive its monitor period
                 now = self._host.backends.clock.wall()
                 await worker.update_status(
-                    next_status(worker.status, report_while_checking_files(worker.status), now, worker.container.id)
+                    next_status(worker.status, report_for_pending_file_check(worker.status), now, worker.container.id)
                 )
             final.data = await self._upgrade.compare_and_restore_data(final)
         if worker.status.state >= types.TASK_STATE_STARTING and not is_final(worker.status.state):

@@ -33,7 +33,9 @@ _CAUSES = {
 }
 
 
-async def run_job(task_id: str, job: Callable[[], Awaitable[None]], fail: Callable[[SwarmError], None]) -> None:
+async def run_job_and_report_failure(
+    task_id: str, job: Callable[[], Awaitable[None]], fail: Callable[[SwarmError], None]
+) -> None:
     """Runs a background job of a task's worker, and passes its error to `fail`.
 
     An unexpected exception fails only this task, and its traceback is logged."""

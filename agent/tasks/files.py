@@ -64,15 +64,15 @@ async def write_secrets_and_configs(
 
     Raises Unavailable if the managers did not send the content, InvalidArgument for a bad placeholder, variable or gzip file,
     and ResourceExhausted if the tmpfs is full."""
-    contents, variables, command = await _fetch_contents(container, values, objects)
+    contents, variables, command = await _fetch_and_expand_contents(container, values, objects)
     files = [_File(reference, content) for (_, reference), content in zip(files_of(container), contents, strict=True)]
     secrets = [_File(used, (await objects.get(types.Secret, used.id, TIMEOUT)).spec.data) for used in masked]
     secrets += files[: len(container.secrets)]  # with their placeholders filled in
     if files or secrets or command:
-        await asyncio.to_thread(_write_files, directory, files, variables, command, secrets)
+        await asyncio.to_thread(_write_files_variables_and_masks, directory, files, variables, command, secrets)
 
 
-async def _fetch_contents(
+async def _fetch_and_expand_contents(
     container: types.ContainerSpec, values: Values, objects: NamedObjects
 ) -> tuple[list[bytes], dict[str, str], list[str]]:
     """Fetches the container's secrets and configs from the managers, and fills in their placeholders.
@@ -125,7 +125,7 @@ def _decompress(content: bytes, name: str) -> bytes:
     return data
 
 
-def _write_files(
+def _write_files_variables_and_masks(
     directory: Path, files: list[_File], variables: dict[str, str], command: list[str], secrets: list[_File]
 ) -> None:
     try:

@@ -102,7 +102,7 @@ def inherited_volumes_by_target(task: types.Task) -> dict[str, types.AnonymousVo
     }
 
 
-def inherited_volume_names(task: types.Task, store: VolumeStore) -> list[str]:
+def existing_inherited_volume_names(task: types.Task, store: VolumeStore) -> list[str]:
     """The names of the inherited volumes that exist on this node and have a lasting name of the task's own slot."""
     return [name for name in _inherited_lasting_names_by_target(task).values() if exists(store.path(name))]
 

@@ -133,7 +133,7 @@ class TaskLaunch(Launch):
             return None
         if name := partner_of(self.spec):
             async with self.hold_image():  # first, because the partner may exit during a long pull
-                self._partner = await sidecars.wait_for_partner(
+                self._partner = await sidecars.wait_for_and_record_partner(
                     self.id, name, self._find_partner, self.backends, self._report_progress
                 )
             self.spec = self._expanded_spec()
@@ -231,7 +231,7 @@ class TaskLaunch(Launch):
         those contents into the volume's directory."""
         objects, volumes = self._host.objects, self.backends.volumes
         if volume.declared:
-            spec = await self._volume_spec_of(volume)
+            spec = await self._fetch_volume_spec(volume)
         spec.labels.update(self.anonymous.labels.get(volume.name, {}))
         if plugin := plugin_of(spec):
             await self._wait_for_plugin(plugin, volume.name)
@@ -277,7 +277,7 @@ class TaskLaunch(Launch):
     async def create_plugin_volumes(self) -> bool:
         """Creates the task's plugin volumes, but does not mount them. Returns whether the task has any."""
         specs = [
-            await self._volume_spec_of(each)
+            await self._fetch_volume_spec(each)
             for each in settings.volumes_of(self.id, self.spec.container, ImageConfig())
         ]
         for spec in filter(plugin_of, specs):
@@ -296,7 +296,7 @@ class TaskLaunch(Launch):
             elif declared is not None and declared.id == volume.declared:
                 yield declared.spec
 
-    async def _volume_spec_of(self, volume: settings.VolumeMount) -> types.VolumeSpec:
+    async def _fetch_volume_spec(self, volume: settings.VolumeMount) -> types.VolumeSpec:
         spec = deepcopy(volume.options.spec)
         if volume.declared:
             spec.CopyFrom((await self._host.objects.get(types.Volume, volume.declared, OBJECT_TIMEOUT)).spec)

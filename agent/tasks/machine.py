@@ -274,7 +274,11 @@ class TaskMachine:
 
     def _on_exited(self, event: Exited) -> list[Command]:
         report = exit_report(event)
-        return self._clean_up_then_report(report) if event.before_boot else self._restart_or_report(event, report)
+        return (
+            self._clean_up_then_report(report)
+            if event.before_boot
+            else self._restart_in_place_or_report_exit(event, report)
+        )
 
     def _clean_up_then_report(self, report: Report) -> list[Command]:
         self._outcome = _Outcome(report)
@@ -288,7 +292,7 @@ class TaskMachine:
 
     # ---------------------------------------------------------------------------------------------------- restarting
 
-    def _restart_or_report(self, event: Exited, report: Report) -> list[Command]:
+    def _restart_in_place_or_report_exit(self, event: Exited, report: Report) -> list[Command]:
         """Tries a restart in place if the exit allows one and the task should still run. Otherwise reports the exit."""
         is_wanted = self.state == types.TASK_STATE_RUNNING and not is_stop_desired(self.desired)
         if not (event.may_restart and is_wanted) or event.by_host or event.before_boot:
@@ -341,7 +345,7 @@ class TaskMachine:
         self.phase = Phase.DRAINING
         return [Drain()]
 
-    def _on_drained(self, event: Drained | BecameUnhealthy) -> list[Command]:
+    def _on_drained_or_unhealthy(self, event: Drained | BecameUnhealthy) -> list[Command]:
         return self._stop_now()
 
     def _stop_now(self) -> list[Command]:
@@ -362,7 +366,7 @@ class TaskMachine:
         return (
             self._clean_up_then_report(final)
             if final.state == types.TASK_STATE_SHUTDOWN
-            else self._restart_or_report(event, final)
+            else self._restart_in_place_or_report_exit(event, final)
         )
 
     def _on_unassigned(self, event: Unassigned) -> list[Command]:
@@ -458,8 +462,8 @@ _TABLE: dict[tuple[Phase, type], Callable[..., list[Command]]] = {
     (Phase.RESTARTING, StartFailed): _M._on_not_restarted,
     (Phase.RESTARTING, NotRestarted): _M._on_not_restarted,
     (Phase.DRAINING, DesiredChanged): _M._store_desired_state,
-    (Phase.DRAINING, Drained): _M._on_drained,
-    (Phase.DRAINING, BecameUnhealthy): _M._on_drained,
+    (Phase.DRAINING, Drained): _M._on_drained_or_unhealthy,
+    (Phase.DRAINING, BecameUnhealthy): _M._on_drained_or_unhealthy,
     (Phase.DRAINING, Exited): _M._on_exited_while_stopping,
     (Phase.STOPPING, DesiredChanged): _M._store_desired_state,
     (Phase.STOPPING, Exited): _M._on_exited_while_stopping,

@@ -91,7 +91,7 @@ class PodReadiness:
         self._posted = self._own if is_ready else None
         self.post_if_changed()
 
-    def post_own_event(self, own: events.Event) -> None:
+    def update_own_readiness(self, own: events.Event) -> None:
         """Takes a change of the task's own readiness, and posts the readiness of the whole pod."""
         self._own, self._posted = own, None
         self.post_if_changed()

@@ -43,13 +43,13 @@ class StepLaunch(TaskLaunch):
         async with super().hold_image() as image:
             yield replace(image, config=replace(image.config, volumes=()))
 
-    def has_existing_shared_volumes(self) -> bool:
+    def has_shared_volumes_that_all_exist(self) -> bool:
         """Whether the step mounts volumes that its pod shares, and all of them exist already."""
         shared = [mount.source for mount in self.spec.container.mounts if mount.volume.shared_as]
         return bool(shared) and all(exists(self.backends.volumes.path(name)) for name in shared)
 
 
-def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) -> types.ServiceSpec:
+def service_spec_for_step(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) -> types.ServiceSpec:
     """The service spec with which a `pre_start` step runs. The step gets the same volumes as the main container.
 
     A named volume gets the options that it has in the main container. The step and the main container share an anonymous

@@ -33,12 +33,12 @@ async def watch_written_project_files(
     while True:
         with suppress(OSError, SwarmError):  # this must not fail the task
             rootfs, since = await backends.images.mount(container.id), container.view.created_at.seconds
-            found = [await asyncio.to_thread(find_written_file, rootfs, path, since) for path in list(paths())]
+            found = [await asyncio.to_thread(find_written_data_file, rootfs, path, since) for path in list(paths())]
             yield list(filter(None, found))
         await backends.sleep(INTERVAL)
 
 
-def find_written_file(rootfs: Path, path: str, since: float) -> str:
+def find_written_data_file(rootfs: Path, path: str, since: float) -> str:
     """The path in the container of a data file below `path` that was written after `since`. Empty if there is none."""
     upper, resolved = rootfs.with_name("upper"), path_in_root(rootfs, path) or rootfs / path.lstrip("/")
     try:

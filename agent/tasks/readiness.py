@@ -76,12 +76,12 @@ class ReadinessWatcher:
         remark, is_passed = await self._wait_for_ports(began)
         if self.is_database_without_timeout:
             began = self.backends.clock.monotonic()
-        if not is_passed or not await self._wait_for_routes(began):
+        if not is_passed or not await self._wait_for_route_checks(began):
             return
         if monitor is None:
-            await self._report_ready(events.BecameReady(remark=remark), began)
-        elif await self._wait_for_check(monitor, began):
-            await self._report_ready(events.BecameReady(is_checked=True), began)
+            await self._report_ready_and_watch_opening_ports(events.BecameReady(remark=remark), began)
+        elif await self._wait_for_readiness_check(monitor, began):
+            await self._report_ready_and_watch_opening_ports(events.BecameReady(is_checked=True), began)
             await self._watch_readiness_check(monitor)
 
     async def resume(self, monitor: HealthMonitor | None, *, was_opening: bool) -> None:
@@ -91,9 +91,9 @@ class ReadinessWatcher:
         if monitor is not None:
             await self._watch_readiness_check(monitor)
         elif was_opening:
-            await self._report_ready(events.BecameReady(), self.backends.clock.monotonic())
+            await self._report_ready_and_watch_opening_ports(events.BecameReady(), self.backends.clock.monotonic())
 
-    async def _report_ready(self, ready: events.BecameReady, began: float) -> None:
+    async def _report_ready_and_watch_opening_ports(self, ready: events.BecameReady, began: float) -> None:
         """Reports the task as ready, so that it gets requests.
 
         In a first deployment, the report also says that ports are still opening, until they are open or the start
@@ -146,7 +146,7 @@ class ReadinessWatcher:
     async def _sleep_until_next_poll(self, age: float) -> None:
         await self.backends.sleep(min(MAX_POLL, max(MIN_POLL, age / 10)))
 
-    async def _wait_for_routes(self, began: float) -> bool:
+    async def _wait_for_route_checks(self, began: float) -> bool:
         """Waits until the task answers a request for each of its routes without a 5xx status.
 
         Returns False if the task fails because its start timeout is over. Only a task of an update has these checks."""
@@ -160,7 +160,7 @@ class ReadinessWatcher:
             await self.backends.sleep(ROUTE_POLL)
         return True
 
-    async def _wait_for_check(self, monitor: HealthMonitor, began: float) -> bool:
+    async def _wait_for_readiness_check(self, monitor: HealthMonitor, began: float) -> bool:
         """Waits until the readiness check passes. Returns False if the task fails its start timeout."""
         while not (result := await monitor.next_probe()).healthy:
             if not (self.timeout and self._is_timeout_over(began)):

@@ -48,7 +48,7 @@ def spec_allows_restart_in_place(task: types.Task, spec: types.ServiceSpec, *, h
     )
 
 
-def _has_only_local_volumes(volumes: VolumeStore, task_id: str) -> bool:
+def _has_only_local_volumes_without_lease(volumes: VolumeStore, task_id: str) -> bool:
     """Whether no other node can use the task's volumes.
 
     That is so if all are local directories, and none needs a lease: the managers' expiring permission to write to it."""
@@ -71,7 +71,7 @@ class InPlaceRestarts:
         return (
             spec is not None
             and spec_allows_restart_in_place(task, spec, has_failed=has_failed)
-            and _has_only_local_volumes(self._backends.volumes, task.id)
+            and _has_only_local_volumes_without_lease(self._backends.volumes, task.id)
         )
 
     async def restart_unless_leader_responds(

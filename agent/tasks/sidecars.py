@@ -37,7 +37,7 @@ class Partner:
         return Path(f"/proc/{self.pid}/ns/net")
 
 
-async def wait_for_partner(
+async def wait_for_and_record_partner(
     task_id: str,
     name: str,
     find: Callable[[str], Partner | None],

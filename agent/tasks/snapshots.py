@@ -25,7 +25,7 @@ from swarm.specs.storage.writers import written_data, written_volumes
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
-from agent.tasks.inheritance import inherited_volume_names
+from agent.tasks.inheritance import existing_inherited_volume_names
 
 log = logging.getLogger(__name__)
 
@@ -47,7 +47,7 @@ class ReleaseVolumeSnapshots:
         Call this before the task starts. If a snapshot is needed, it calls `wait_for_old_task`, which stops the old task."""
         if not task.HasField("snapshot_at") or self._snapshots:
             return
-        names = (*self._local_volumes_with_data(spec), *inherited_volume_names(task, self._store))
+        names = (*self._local_volumes_with_data(spec), *existing_inherited_volume_names(task, self._store))
         self._snapshots = {name: superseded_volume(name, task.snapshot_at.seconds) for name in names}
         async with AsyncExitStack() as locks:
             try:
@@ -60,12 +60,12 @@ class ReleaseVolumeSnapshots:
             except TimeoutError:
                 self._skip_snapshots(
                     dict.fromkeys(
-                        self._volumes_without_snapshot(),
+                        self._volumes_awaiting_snapshot(),
                         f"copying the volume was given up after {TIMEOUT:g} s, so as not to delay the update",
                     )
                 )
             except (OSError, SwarmError) as error:
-                self._skip_snapshots(dict.fromkeys(self._volumes_without_snapshot(), str(error)))
+                self._skip_snapshots(dict.fromkeys(self._volumes_awaiting_snapshot(), str(error)))
 
     def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
         """Returns a copy of the status that names the volume snapshots, and says why any is missing."""
@@ -84,11 +84,11 @@ class ReleaseVolumeSnapshots:
         return [
             name
             for name in sorted(written_volumes(spec) & written_data(spec))
-            if store.is_directory(name) and exists(store.path(name)) and not store.has_no_files(name)
+            if store.is_directory(name) and exists(store.path(name)) and not store.is_local_and_empty(name)
             if not is_cache(types.VolumeSpec(labels=store.labels(name)))
         ]
 
-    def _volumes_without_snapshot(self) -> list[str]:
+    def _volumes_awaiting_snapshot(self) -> list[str]:
         found = (name for name, kept in self._snapshots.items() if not exists(self._store.path(kept)))
         return [name for name in found if name not in self._problems]
 
@@ -100,16 +100,16 @@ class ReleaseVolumeSnapshots:
         )
 
         store, freezer = self._store, self._backends.freezer
-        for name in self._volumes_without_snapshot():  # the new version may have written there by now
+        for name in self._volumes_awaiting_snapshot():  # the new version may have written there by now
             kept, why = store.skipped_snapshots.get(name, ("", ""))
             if kept == self._snapshots[name] and not task.upgrade.is_undeclared:
                 self._problems[name] = why
         self._skip_snapshots(
             await reasons_to_skip_snapshots(
-                store, self._volumes_without_snapshot(), is_bounded=not task.upgrade.is_undeclared
+                store, self._volumes_awaiting_snapshot(), is_bounded=not task.upgrade.is_undeclared
             )
         )
-        names = self._volumes_without_snapshot()
+        names = self._volumes_awaiting_snapshot()
 
         def other_volume_users() -> set[str]:
             return {user for name in names for user in store.users(name)} - {task.id}

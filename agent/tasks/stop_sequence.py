@@ -25,7 +25,7 @@ from agent.tasks.records import TaskRecord
 log = logging.getLogger(__name__)
 
 
-class StoppedTask(Protocol):
+class WorkerToStop(Protocol):
     """The parts of a task's worker that `StopSequence` uses."""
 
     task: types.Task
@@ -43,7 +43,7 @@ class StoppedTask(Protocol):
 class StopSequence:
     """The steps that stop one task. The worker runs each as a background job."""
 
-    def __init__(self, worker: StoppedTask, host: TaskHost, rng: random.Random) -> None:
+    def __init__(self, worker: WorkerToStop, host: TaskHost, rng: random.Random) -> None:
         self._worker, self._host, self._rng = worker, host, rng
         self._has_short_grace = asyncio.Event()
         self._hook_lock = asyncio.Lock()
@@ -63,7 +63,7 @@ class StopSequence:
         """Lets the pre-stop hook run again, because the container has a new process."""
         self._grace_left = None
 
-    async def wait_until_drained(self) -> None:
+    async def run_pre_stop_hook_and_drain(self) -> None:
         """Waits until all nodes have removed the task from DNS and virtual IPs, runs the pre-stop hook, and drains connections.
 
         The task is stopped even if some nodes do not confirm the removal. A warning is then logged."""
@@ -75,7 +75,7 @@ class StopSequence:
                 "its removal from their DNS and load balancers",
                 worker.container.id,
             )
-        await self._run_hook_once()  # first, because it may be what makes the clients leave
+        await self._run_pre_stop_hook_once()  # first, because it may be what makes the clients leave
         await drain_connections(
             worker.container.id,
             self._host,
@@ -87,7 +87,7 @@ class StopSequence:
 
     async def stop_container(self) -> None:
         """Runs the pre-stop hook, and stops the container. The clean-up after the container's exit cancels this job."""
-        left, container = await self._run_hook_once(), self._worker.container
+        left, container = await self._run_pre_stop_hook_once(), self._worker.container
         await container.retry("it cannot be stopped", partial(container.stop, self._worker.record.stop_signal, left))
 
     async def kill_after_short_grace(self) -> None:
@@ -107,7 +107,7 @@ class StopSequence:
             status.cause = types.TASK_CAUSE_AWAITS_CONNECTIONS if remark else types.TASK_CAUSE_NONE
             await self._worker.update_status(status)
 
-    async def _run_hook_once(self) -> float:
+    async def _run_pre_stop_hook_once(self) -> float:
         """Runs the pre-stop hook, unless it has run already. Returns the seconds that are left of the grace period."""
         worker = self._worker
         async with self._hook_lock:

@@ -86,7 +86,7 @@ class TaskSupervisor:
         self._match_workers_to_assignments(mirror)
         if is_first or mirror.epoch != self._epoch:
             self._epoch = mirror.epoch
-            self._resend_statuses(mirror)
+            self._resend_statuses_managers_lack(mirror)
         if is_first:
             self._sweep = asyncio.create_task(
                 self._backends.loops.supervise("leftovers of tasks", self._remove_leftovers_until_clean)
@@ -128,7 +128,9 @@ class TaskSupervisor:
             with suppress(InvalidArgument):  # a placeholder has become invalid, as after a change of the host's name
                 launch = TaskLaunch(worker.task, spec, self._host, lambda _: None, lambda _: None)
                 for wanted in launch.known_volume_specs():
-                    await asyncio.to_thread(volumes.accept_options, worker.task_id, wanted, seconds_of(status.at))
+                    await asyncio.to_thread(
+                        volumes.accept_options_that_task_ran_with, worker.task_id, wanted, seconds_of(status.at)
+                    )
 
     def _postpone_unstarted_tasks(self, mirror: Mirror, records: dict[str, TaskRecord]) -> None:
         """Postpones the tasks that seem not to have started, until a manager confirms that they should run.
@@ -194,9 +196,9 @@ class TaskSupervisor:
         self._engine.forget(failed.container)
         mirror = self._mirror if failed.is_assigned else Mirror()
         self._create_and_register_worker(failed.task_id, failed.record, mirror, found.get(failed.task_id))
-        self._resend_statuses(mirror)
+        self._resend_statuses_managers_lack(mirror)
 
-    def _resend_statuses(self, mirror: Mirror) -> None:
+    def _resend_statuses_managers_lack(self, mirror: Mirror) -> None:
         """Sends statuses again that an earlier agent process did not send, or that the managers lost in a restore."""
         for task_id, worker in self.workers.items():
             task = mirror.tasks.get(task_id)
@@ -300,7 +302,7 @@ class TaskSupervisor:
     async def remove_all(self, timeout: float) -> None:
         """Stops and removes every task because the node leaves. Raises DeadlineExceeded if some are left after
         `timeout` seconds."""
-        self._start_workers_without_assignments()
+        self._stop_tasks_that_have_no_worker()
         for worker in list(self.workers.values()):
             worker.unassign()
         try:
@@ -328,10 +330,10 @@ class TaskSupervisor:
                 )
 
         self._takes_tasks = False
-        self._start_workers_without_assignments()
+        self._stop_tasks_that_have_no_worker()
         await asyncio.gather(*map(stop, self.workers.values()))
 
-    def _start_workers_without_assignments(self) -> None:
+    def _stop_tasks_that_have_no_worker(self) -> None:
         """Stops the recorded and postponed tasks that have no worker yet, by starting workers with empty assignments."""
         for task_id, record in (self._recovered or {}).items():
             self._start_worker(task_id, record, Mirror())
@@ -416,7 +418,7 @@ class TaskSupervisor:
         ]
         return least_used_partner(partners, siblings, self._backends.directories)
 
-    def count_by_image(self) -> Counter[str]:
+    def count_unfinished_by_image(self) -> Counter[str]:
         """Number of unfinished tasks, by the digest of their image."""
         return Counter(
             each.status.container.image_digest for each in self.workers.values() if not each.machine.finished

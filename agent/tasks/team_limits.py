@@ -48,7 +48,7 @@ class TeamLimitWatcher:
     def reports(self) -> list[LimitReport]:
         return [*self._refused, *self._nearly_full]
 
-    async def watch_connections(self) -> None:
+    async def watch_refused_connections(self) -> None:
         while True:
             refused = sorted(await self.data_plane.refused_destinations())[:MAX_REPORTS]
             reports = [LimitReport(service_id=service_id, refused=address) for service_id, address in refused]
@@ -57,9 +57,9 @@ class TeamLimitWatcher:
                 self.changed()
             await self._wait_for_next_check()
 
-    async def watch_volumes(self) -> None:
+    async def limit_and_watch_volume_sizes(self) -> None:
         while True:
-            reports = [report async for report in self._nearly_full_volumes()][:MAX_REPORTS]
+            reports = [report async for report in self._apply_limits_and_find_nearly_full()][:MAX_REPORTS]
             if reports != self._nearly_full:
                 self._nearly_full = reports
                 self.changed()
@@ -86,7 +86,7 @@ class TeamLimitWatcher:
             self._counts[name] = size, now() + min(MAX_COUNT_AGE, (now() - began) / DUTY_CYCLE)
         return self._counts[name][0]
 
-    async def _nearly_full_volumes(self) -> AsyncIterator[LimitReport]:
+    async def _apply_limits_and_find_nearly_full(self) -> AsyncIterator[LimitReport]:
         tasks = self._tasks_with_team_limits()
         users = await asyncio.to_thread(self.volumes.all_users) if tasks else {}
         for name, ids in sorted(users.items()):

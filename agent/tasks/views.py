@@ -32,7 +32,9 @@ def container_view(
     return view
 
 
-def locate_volumes(view: LocalContainer, placeholders: Callable[[], Values], path_of: Callable[[str], Path]) -> None:
+def expand_mounts_and_add_volume_paths(
+    view: LocalContainer, placeholders: Callable[[], Values], path_of: Callable[[str], Path]
+) -> None:
     """Expands the placeholders in the mount targets and volume names of `view`, and adds each volume's path on the host."""
     for mount in view.mounts:
         if "{{" in mount.target:

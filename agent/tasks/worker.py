@@ -50,7 +50,13 @@ from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop_desired
 from agent.tasks.one_off import AwaitedClient
 from agent.tasks.pods import PodReadiness, sidecar_problem
-from agent.tasks.pre_start import PREPARED, PreStartSteps, StepLaunch, report_prepared_and_wait_for_old_task, step_spec
+from agent.tasks.pre_start import (
+    PREPARED,
+    PreStartSteps,
+    StepLaunch,
+    report_prepared_and_wait_for_old_task,
+    service_spec_for_step,
+)
 from agent.tasks.project_files import watch_written_project_files
 from agent.tasks.records import TaskRecord, must_save_status_change, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
@@ -199,7 +205,7 @@ class TaskWorker:
     def _container_view(self, status: types.TaskStatus | None = None) -> LocalContainer:
         view = views.container_view(self.task, status or self.status, self.spec, self._networks)
         view.log_path = str(self.container.log_path)
-        views.locate_volumes(view, self._placeholder_values, self._backends.volumes.path)
+        views.expand_mounts_and_add_volume_paths(view, self._placeholder_values, self._backends.volumes.path)
         return view
 
     def _placeholder_values(self) -> Values:
@@ -231,7 +237,7 @@ class TaskWorker:
                 await self._others.remove_shared_volumes()
             case events.Forget():
                 await self._others.remove_shared_volumes()
-                await self._forget_task()
+                await self._archive_log_and_remove_task()
             case _:
                 await self._execute_in_background(command)
 
@@ -286,7 +292,7 @@ class TaskWorker:
         if self._stops_with_host and status.state == types.TASK_STATE_SHUTDOWN:
             status.cause = types.TASK_CAUSE_HOST_RESTARTED
         if is_final(status.state):
-            await self.data.check_data_at_exit(status)
+            await self.data.check_and_preserve_data_at_exit(status)
         status = self.data.add_to_status(status)
         if begins_to_run:
             status.start_seconds = self._checks.seconds_since_start()
@@ -315,20 +321,23 @@ class TaskWorker:
             await self._checks.routes.query_old_tasks(self.task.expected.route_checks)
         task, find_partner = self.task, partial(self._others.find_partner, self.task)
         launch = TaskLaunch(task, self.spec, self._host, self._post, find_partner)
-        specs = [step_spec(task.id, self.spec, step) for step in self.spec.task.pre_start]
+        specs = [service_spec_for_step(task.id, self.spec, step) for step in self.spec.task.pre_start]
         # Like a step, a plugin's mount must wait for the old task: it could take a disk from that task's node.
         # So must a sidecar, whose partner has no process until then.
         if await launch.create_plugin_volumes() or specs or task.partner_id:
             steps = PreStartSteps(
-                self.container, self._post, partial(self._prepare_data_for_step, launch), self._last_log_line
+                self.container,
+                self._post,
+                partial(self._watch_snapshot_and_wait_before_step, launch),
+                self._last_log_line,
             )
             launches = [StepLaunch(task, spec, self._host, self._post, find_partner) for spec in specs]
             if task.pod_id and self._others.has_pod_started(task.pod_id):
-                launches = [step for step in launches if not step.has_existing_shared_volumes()]
+                launches = [step for step in launches if not step.has_shared_volumes_that_all_exist()]
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
         self._record_exposed_database_ports(launch.image.config)
-        await self.data.watch_writes(launch)
+        await self.data.start_watching_writes(launch)
         if self.data.tracks_data_changes or task.lease or task.HasField("snapshot_at"):
             await self._snapshot_and_wait_for_old_task(launch, launch)
         if launch.spec.HasField("one_off"):
@@ -336,7 +345,7 @@ class TaskWorker:
             await self.client.wait()
         container, image = launch.spec.container, launch.image
         check = settings.health_check(container, image.config)
-        await self.data.find_anonymous_volumes(launch)
+        await self.data.scan_anonymous_volumes_before_start(launch)
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
         self._post(
             events.Prepared(image.digest, check is not None, launch.notices, self._checks.must_wait_for_readiness)
@@ -348,8 +357,8 @@ class TaskWorker:
         status.exposed_ports[:] = sorted(port for port in DATABASE_PORTS if (port, "tcp") in exposed)
         self.record = replace(self.record, status=status)
 
-    async def _prepare_data_for_step(self, main: TaskLaunch, step: TaskLaunch) -> None:
-        await self.data.watch_writes(step)
+    async def _watch_snapshot_and_wait_before_step(self, main: TaskLaunch, step: TaskLaunch) -> None:
+        await self.data.start_watching_writes(step)
         await self._snapshot_and_wait_for_old_task(main, step)
 
     async def _snapshot_and_wait_for_old_task(self, main: TaskLaunch, first: TaskLaunch) -> None:
@@ -459,7 +468,7 @@ class TaskWorker:
     async def _drain(self) -> None:
         """Drains the task's connections, and posts Drained. A sidecar whose partner stops too waits for the partner's drain."""
         if self.task.attachments:
-            await self._stop_sequence.wait_until_drained()
+            await self._stop_sequence.run_pre_stop_hook_and_drain()
         elif (partner := self._others.worker(self.task.partner_id)) is not None and partner.should_stop:
             await partner.drained.wait()  # this sidecar may be what serves those connections
         self._post(events.Drained())
@@ -485,7 +494,7 @@ class TaskWorker:
                 error,
             )
 
-    async def _forget_task(self) -> None:
+    async def _archive_log_and_remove_task(self) -> None:
         """Archives the task's log, and removes all that is left of the task on this node."""
         if self.container.state is not State.IDLE:  # an earlier agent process reported its exit and was killed
             await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
@@ -584,6 +593,8 @@ class TaskWorker:
         """Runs a job in the background. If it fails, `failed` turns the error into an event.
 
         Each job has its own `failed`, because several jobs run at once, and the state machine cannot tell which one failed."""
-        running = asyncio.create_task(failures.run_job(self.task_id, job, lambda error: self._post(failed(error))))
+        running = asyncio.create_task(
+            failures.run_job_and_report_failure(self.task_id, job, lambda error: self._post(failed(error)))
+        )
         self._jobs.add(running)
         running.add_done_callback(self._jobs.discard)

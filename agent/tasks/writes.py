@@ -104,7 +104,10 @@ class TaskWriteWatcher:
         """Starts to watch the data mounts for writes.
 
         Call this when the container of the task or of a `pre_start` step has been created, and before that container starts."""
-        if mounts := [*self._data_mounts(launch, launch.image.config), *self._volumes_that_replicas_may_share(launch)]:
+        if mounts := [
+            *self._bind_and_anonymous_data_mounts(launch, launch.image.config),
+            *self._named_volumes_awaiting_first_write(launch),
+        ]:
             pid = await self._current_pid()
             async for place, _ in self._mounts_to_watch(mounts):
                 await self._watch.add(place, pid)
@@ -120,8 +123,8 @@ class TaskWriteWatcher:
         with suppress(SwarmError, OSError):  # then only the spec's mounts are known
             view = await self._container.inspect()
         if mounts := [
-            *self._data_mounts(launch(), settings.image_config(view)),
-            *self._volumes_that_replicas_may_share(launch()),
+            *self._bind_and_anonymous_data_mounts(launch(), settings.image_config(view)),
+            *self._named_volumes_awaiting_first_write(launch()),
         ]:
             pid, seen_until = await self._current_pid(), self._watch.seen_until()
             async for place, mount in self._mounts_to_watch(mounts):
@@ -143,26 +146,29 @@ class TaskWriteWatcher:
         try:
             with suppress(SwarmError, OSError):  # then the timeout counts from the start
                 image, pid = settings.image_config(await self._container.inspect()), await self._current_pid()
-                for mount in (*self._data_mounts(launch, image), *self._named_volumes(launch)):
+                for mount in (
+                    *self._bind_and_anonymous_data_mounts(launch, image),
+                    *self._writable_named_volumes(launch),
+                ):
                     path = Path(mount.source)
                     await watch.add(WatchedMount(mount.target, Storage(path, (path,), is_shared=False)), pid)
             await until_ready()
         finally:
             watch.close()
 
-    def _named_volumes(self, launch: Launch) -> Iterator[_DataMount]:
+    def _writable_named_volumes(self, launch: Launch) -> Iterator[_DataMount]:
         for mount in volume_mounts(launch.spec):
             if not mount.read_only and exists(path := self._backends.volumes.path(mount.source)):
                 yield _DataMount(str(path / mount.volume.subpath), mount.target, name=mount.source)
 
-    def _volumes_that_replicas_may_share(self, launch: Launch) -> list[_DataMount]:
+    def _named_volumes_awaiting_first_write(self, launch: Launch) -> list[_DataMount]:
         """The local named volumes to which the task has not written yet. Empty unless `watches_named_volumes` is true."""
         facts, volumes = self._facts(), self._backends.volumes
         if facts.spec is None or not watches_named_volumes(facts.task, facts.spec, is_database=facts.is_database):
             return []
         return [
             each
-            for each in self._named_volumes(launch)
+            for each in self._writable_named_volumes(launch)
             if each.name not in self._named and volumes.is_directory(each.name)
         ]
 
@@ -183,7 +189,7 @@ class TaskWriteWatcher:
         """Notes that the next container needs a new watch. Call this when the container has exited, and will start again."""
         self._is_watching = False
 
-    async def report_changes(self, send: Callable[[], Awaitable[None]]) -> None:
+    async def watch_and_report_changes(self, send: Callable[[], Awaitable[None]]) -> None:
         """Runs the file watch until cancelled, and calls `send` whenever the status has a new directory or volume to list."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch.run())
@@ -198,7 +204,7 @@ class TaskWriteWatcher:
     def close(self) -> None:
         self._watch.close()
 
-    def _data_mounts(self, launch: Launch, image: ImageConfig) -> Iterator[_DataMount]:
+    def _bind_and_anonymous_data_mounts(self, launch: Launch, image: ImageConfig) -> Iterator[_DataMount]:
         container, volumes, facts = launch.spec.container, self._backends.volumes, self._facts()
         if launch.paths.host_copies is None:
             with_data = data_directories(container, is_database=facts.is_database)

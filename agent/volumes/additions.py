@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from swarm.specs.storage.writers import is_data_file
 
-from agent.volumes.file_lists import read_file_list
+from agent.volumes.file_lists import list_files_and_apply
 
 _JOURNAL = re.compile(r"(^|[/._-])(wal|journal)([/._-]?\d*$|/)|(^|/)\d+\.log$", re.IGNORECASE)
 
@@ -35,7 +35,7 @@ async def list_data_files(path: Path, target: str) -> DataFiles:
     """Lists the data files below `path`. Raises OSError, SwarmError.
 
     `target` is where the container mounts `path`. A file's path in the container decides whether it is a data file."""
-    return await read_file_list(path, lambda records: data_files_from_records(records(), target))
+    return await list_files_and_apply(path, lambda records: data_files_from_records(records(), target))
 
 
 def data_files_from_records(records: Iterable[bytes], target: str) -> DataFiles:

@@ -256,7 +256,7 @@ class CopyStore:
         If the disk is low on space, it first removes earlier copies. Raises ResourceExhausted if no space is left. The
         caller is inside `locked`."""
         place = self._directory / volume
-        await self._prune_earlier_copies_if_low_on_space(volume)
+        await self._free_space_if_disk_is_low(volume)
         if room := _bytes_above_reserve(place, 1):
             return room
         raise ResourceExhausted(
@@ -314,13 +314,13 @@ class CopyStore:
                 await self._sync_incoming(start.volume)  # now, because the sender does not wait long for the completion
                 self._waiting[start.volume] = start
                 return
-            size = await self._write_metadata_and_sync(start)
+            size = await self._finalize_incoming_and_get_size(start)
             await run_shielded(asyncio.to_thread(self._make_incoming_complete, [start.volume]))
         except OSError as error:
             raise disk_error(error, place) from error
         await self._clean_up_replaced_copy(start, size)
 
-    def copy_waiting_for_set(self, volume: str, set_round: str) -> VolumeMetadata:
+    def metadata_of_waiting_copy(self, volume: str, set_round: str) -> VolumeMetadata:
         """The metadata of a copy that has arrived in the round `set_round`, and waits for the other volumes of its copy
         set.
 
@@ -339,16 +339,16 @@ class CopyStore:
         async with AsyncExitStack() as stack:
             for name in names:
                 await stack.enter_async_context(self.locked(name))
-            starts = [self.copy_waiting_for_set(name, request.set_round) for name in names]
+            starts = [self.metadata_of_waiting_copy(name, request.set_round) for name in names]
             for start in starts:
                 del self._waiting[start.volume]
                 if start.volume in request.frozen:
                     start.contents_at.CopyFrom(request.frozen_at)
             try:
-                sizes = [await self._write_metadata_and_sync(start) for start in starts]
+                sizes = [await self._finalize_incoming_and_get_size(start) for start in starts]
                 async with self._completing_lock:
                     await asyncio.to_thread(durable.write_atomically, self._completing, request.set_round.encode())
-                    await asyncio.to_thread(self._make_set_complete)
+                    await asyncio.to_thread(self._make_copy_set_complete)
             except OSError as error:
                 raise disk_error(error, self._directory) from error
             for start, size in zip(starts, sizes, strict=True):
@@ -361,7 +361,7 @@ class CopyStore:
         Call this before the copies are reported, used or changed."""
         try:
             if exists(self._completing):
-                await asyncio.to_thread(self._make_set_complete)
+                await asyncio.to_thread(self._make_copy_set_complete)
         except OSError as error:
             log.warning(
                 "an interrupted update of this node's copies of a stack's volumes could not be finished, "
@@ -369,7 +369,7 @@ class CopyStore:
                 error,
             )
 
-    def _make_set_complete(self) -> None:
+    def _make_copy_set_complete(self) -> None:
         set_round = self._completing.read_bytes().decode()
         incoming = {name: read_metadata(self._directory / name / "incoming" / _ABOUT) for name in self.names()}
         self._make_incoming_complete(
@@ -377,7 +377,7 @@ class CopyStore:
         )
         self._completing.unlink()
 
-    async def _write_metadata_and_sync(self, start: VolumeMetadata) -> int:
+    async def _finalize_incoming_and_get_size(self, start: VolumeMetadata) -> int:
         """Writes the final metadata of the incoming copy, and syncs the copy to disk. Returns its size. Raises
         OSError."""
         incoming = self._directory / start.volume / "incoming"
@@ -411,7 +411,7 @@ class CopyStore:
         Other earlier copies are removed too if they have expired, or if the disk is low on space."""
         replaced = self._directory / new.volume / "incoming"
         try:
-            await self._keep_as_earlier_copy(new, replaced, size)
+            await self._keep_replaced_copy_and_prune_expired(new, replaced, size)
         except OSError as error:
             log.warning(
                 "the copy of the volume %s is up to date, but the previous one could not be kept for restores: %s",
@@ -419,9 +419,9 @@ class CopyStore:
                 error,
             )
         await _remove_copy(replaced)
-        await self._prune_earlier_copies_if_low_on_space(new.volume)
+        await self._free_space_if_disk_is_low(new.volume)
 
-    async def _keep_as_earlier_copy(self, new: VolumeMetadata, replaced: Path, new_size: int) -> None:
+    async def _keep_replaced_copy_and_prune_expired(self, new: VolumeMetadata, replaced: Path, new_size: int) -> None:
         """Retains the `replaced` copy as an earlier copy, and removes the earlier copies that have expired. Raises
         OSError."""
         about, now = read_metadata(replaced / _ABOUT), seconds_of(new.contents_at)
@@ -444,7 +444,7 @@ class CopyStore:
                 found[EarlierCopy(number, seconds_of(about.contents_at), size, replaced_at)] = place
         return found
 
-    async def _prune_earlier_copies_if_low_on_space(self, held: str) -> None:
+    async def _free_space_if_disk_is_low(self, held: str) -> None:
         """Frees space while the disk is low on it: waits until the trash is empty, then removes spare files and earlier copies.
 
         It begins with the volume `held`, whose lock the caller has. It skips other volumes whose copies are locked."""

@@ -73,7 +73,7 @@ class AnonymousVolumeCleaner:
             name, has_expired = each.volume.name, self._clock.wall() >= seconds_of(each.since) + SET_ASIDE_FOR
             if (
                 each in self._set_aside
-                and (has_expired or self._is_still_low_on_space(name))
+                and (has_expired or self._is_low_on_space_after_emptying_trash(name))
                 and self._is_unused_anonymous_volume(name)
             ):
                 log.info(
@@ -86,7 +86,7 @@ class AnonymousVolumeCleaner:
     def _is_unused_anonymous_volume(self, name: str) -> bool:
         return bool(owner_of_anonymous(name)) and self._store.has_trace_of(name) and not self._store.users(name)
 
-    def _is_still_low_on_space(self, name: str) -> bool:
+    def _is_low_on_space_after_emptying_trash(self, name: str) -> bool:
         """Whether the volume's disk is low on space, even after this call has emptied the trash."""
         if self._is_low_on_space(name):
             TRASH.empty()

@@ -51,7 +51,7 @@ async def write_list(source: Path, settled: SettledFiles, listing: IO[bytes]) ->
         raise InternalError(f"the files of {source} cannot be listed: {done.complaint}")
 
 
-async def read_file_list[T](path: Path, read: Callable[[Callable[[], Iterable[bytes]]], T]) -> T:
+async def list_files_and_apply[T](path: Path, read: Callable[[Callable[[], Iterable[bytes]]], T]) -> T:
     """Lists a directory or a single file once, passes the list to `read`, and returns its result. Raises OSError,
     SwarmError.
 
@@ -65,7 +65,7 @@ async def read_file_list[T](path: Path, read: Callable[[Callable[[], Iterable[by
         return await asyncio.to_thread(read, partial(read_records, listed.fileno()))
 
 
-async def largest_files(source: Path, min_bytes: int, count: int) -> list[bytes]:
+async def largest_files_without_hard_links(source: Path, min_bytes: int, count: int) -> list[bytes]:
     """The relative paths of the `count` largest regular files with at least `min_bytes`. Files with hard links are left
     out."""
     words = "find", source, "-xdev", "-type", "f", "-links", "1", "-size", f"+{min_bytes - 1}c", "-printf", r"%s %P\0"
@@ -136,7 +136,7 @@ async def mark_changed_files_and_replace_list(new: Path, last: Path, trees: Sequ
     try:
         await asyncio.to_thread(last.touch)
         await run(words, timeout=TIMEOUT, env={"LC_ALL": "C"}, cwd=new.parent)
-        await asyncio.to_thread(_shift_times_of_changed_files, changes, [tree.resolve() for tree in trees])
+        await asyncio.to_thread(_shift_mtimes_that_hide_changes, changes, [tree.resolve() for tree in trees])
     except CommandFailed:
         last.unlink(missing_ok=True)  # it may be damaged; without it, the next pass compares all files
         raise
@@ -145,7 +145,7 @@ async def mark_changed_files_and_replace_list(new: Path, last: Path, trees: Sequ
     new.rename(last)
 
 
-def _shift_times_of_changed_files(changes: Path, trees: Sequence[Path]) -> None:
+def _shift_mtimes_that_hide_changes(changes: Path, trees: Sequence[Path]) -> None:
     for record in _read_records(changes):
         time, _, name = record.partition(" ")[2].partition(" ")
         for tree in trees:
@@ -170,7 +170,7 @@ async def prune_and_verify_tree(listing: Path, tree: Path) -> None:
     try:
         words = "/bin/sh", "-c", _DIFFERENCES, "sh", listing.name, tree.absolute(), differences.name
         await run(words, timeout=TIMEOUT, env={"LC_ALL": "C"}, cwd=listing.parent)
-        for directory in await asyncio.to_thread(_remove_unlisted_files, differences, tree):
+        for directory in await asyncio.to_thread(_verify_and_remove_unlisted_files, differences, tree):
             with suppress(FileNotFoundError):  # it was in another one
                 status = directory.parent.lstat()
                 await remove_tree(directory)
@@ -180,7 +180,7 @@ async def prune_and_verify_tree(listing: Path, tree: Path) -> None:
             path.unlink()
 
 
-def _remove_unlisted_files(differences: Path, tree: Path) -> list[Path]:
+def _verify_and_remove_unlisted_files(differences: Path, tree: Path) -> list[Path]:
     """Removes the files that only `tree` has, and returns the directories that only `tree` has.
 
     `differences` is the output of `comm`, which indents the records that only `tree` has. Raises Conflict if a record is not

@@ -96,7 +96,7 @@ class VersionHistory:
             if about.volume_id or not about.version.branches:
                 self._advance_version(name, about)
 
-    def version_for_copy(self, name: str, *, in_use: bool) -> VolumeMetadata:
+    def prepare_version_for_copy(self, name: str, *, in_use: bool) -> VolumeMetadata:
         """Returns the metadata, with the version, that a copy or a backup gets. Call this before the files are read.
 
         If the volume is `in_use`, its version advances both before and after. So the result is newer than all earlier
@@ -122,7 +122,7 @@ class VersionHistory:
                 about.version.CopyFrom(volume_versions.merged(about.version, backup.version))
             if latest is not None:
                 about.version.CopyFrom(volume_versions.superseding(about.version, [latest.version.term]))
-            self.start_new_branch(name)
+            self.branch_at_next_advance(name)
             self._advance_version(name, about)
 
     def supersede(self, name: str, terms: Sequence[Term]) -> None:
@@ -143,7 +143,7 @@ class VersionHistory:
             if about.version.branches and about.version.branches == version.branches:
                 about.compared = True
 
-    def start_new_branch(self, name: str) -> None:
+    def branch_at_next_advance(self, name: str) -> None:
         """Makes the volume's next version start a new branch, so that it cannot repeat a version that exists
         elsewhere."""
         self._tips.pop(name, None)

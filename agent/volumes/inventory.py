@@ -29,7 +29,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.host.disk import tree_sizes
 from agent.host.layout import Directories
-from agent.volumes.subpaths import has_nothing_at
+from agent.volumes.subpaths import is_subpath_missing_or_empty
 from agent.volumes.uses import VolumeUses
 
 JOINT_COUNT_TIMEOUT = 3.0  # seconds for the sizes of all volumes together
@@ -76,7 +76,7 @@ class VolumeInventory(VolumeUses):
     def was_used_by_task(self, name: str) -> bool:
         return is_named_volume(name) and exists(self._last_use_marker(name))
 
-    def data_volumes(self) -> list[types.UsedVolume]:
+    def named_data_volumes(self) -> list[types.UsedVolume]:
         """Describes the named volumes that store data on this node, the most recently used first. Reads files.
 
         Volumes that are marked as caches are left out, and so are volumes whose files are on a file server, in a plugin
@@ -97,14 +97,16 @@ class VolumeInventory(VolumeUses):
 
     def empty_data_volumes(self) -> list[str]:
         """The names of the named data volumes that are empty at this moment, even if tasks use them. Reads files."""
-        return [each.name for each in self.data_volumes() if is_empty(self.path(each.name))]
+        return [each.name for each in self.named_data_volumes() if is_empty(self.path(each.name))]
 
-    def has_no_files(self, name: str, subpath: str = "") -> bool:
+    def is_local_and_empty(self, name: str, subpath: str = "") -> bool:
         """Whether the volume is a plain directory of this node that is empty, or has nothing at `subpath`. Reads
         files."""
         with suppress(OSError):
             path = self.path(name)
-            return self.is_directory(name) and (is_empty(path) or (bool(subpath) and has_nothing_at(path, subpath)))
+            return self.is_directory(name) and (
+                is_empty(path) or (bool(subpath) and is_subpath_missing_or_empty(path, subpath))
+            )
         return False
 
     def volumes_saved_before_repair(self, name: str) -> list[str]:

@@ -125,7 +125,7 @@ class Leases:
         self._leased_tasks.update(response.task_ids)
         for id_ in granted:
             self._until[id_] = renewed_expiry(self._until.get(id_, 0.0), asked_at=sent)
-        await self._update_guard()
+        await self._update_and_start_guard()
         self._granted.beat()
         if has_first:
             self._on_first()
@@ -146,7 +146,9 @@ class Leases:
             return
         if volume.home.keeps_lease and volume.home.HasField("leaving_since"):  # the lease is only for those that stop
             raise NoLease(f"the volume {name} is moving to another node, so no new container may use it here")
-        await self._wait_for_lease(volume.id, f"use the volume {name}, which could be in use elsewhere")
+        await self._wait_for_lease_and_update_guard(
+            volume.id, f"use the volume {name}, which could be in use elsewhere"
+        )
 
     async def wait_for_task(self, task_id: str) -> None:
         """Waits without a timeout until the task has its lease."""
@@ -156,12 +158,12 @@ class Leases:
         """Waits until the task has its lease. Raises NoLease after a timeout.
 
         If a task needs a lease, call this before its container starts."""
-        await self._wait_for_lease(task_id, "run the task, which could be running elsewhere")
+        await self._wait_for_lease_and_update_guard(task_id, "run the task, which could be running elsewhere")
 
-    async def _wait_for_lease(self, id_: str, purpose: str) -> None:
+    async def _wait_for_lease_and_update_guard(self, id_: str, purpose: str) -> None:
         if not await self._granted.wait_until(lambda: self._lasts_long_enough_to_start(id_), self._admit_timeout):
             raise NoLease(f"the managers have not confirmed that this node may {purpose}; check its connection to them")
-        await self._update_guard()
+        await self._update_and_start_guard()
 
     def _lasts_long_enough_to_start(self, id_: str) -> bool:
         return self._until.get(id_, 0.0) >= self._now() + MIN_REMAINING
@@ -170,13 +172,13 @@ class Leases:
         """Keeps the list of the guard process up to date, and restarts that process if it has died. Runs until
         cancelled."""
         async with first_failure() as group:
-            group.create_task(self._stand_in_for_guard())
+            group.create_task(self._kill_expired_if_guard_fails())
             while True:
                 await self.refresh_guard()
                 await self._listed.wait_until(lambda: guard.read_leases(self._run))
                 await sleep_about(CLEANUP_INTERVAL)
 
-    async def _stand_in_for_guard(self) -> None:
+    async def _kill_expired_if_guard_fails(self) -> None:
         """Kills the containers with expired leases from this process, whenever the guard process could not be started."""
         while True:
             await self._guard_failed.wait()
@@ -186,9 +188,9 @@ class Leases:
     async def refresh_guard(self) -> None:
         """Updates the guard's list of containers, and restarts the guard if it has died. Does nothing if that list is empty."""
         if guard.read_leases(self._run):
-            await self._update_guard()
+            await self._update_and_start_guard()
 
-    async def _update_guard(self) -> None:
+    async def _update_and_start_guard(self) -> None:
         async with self._writing:
             users = await asyncio.to_thread(self._users)
             before = guard.read_leases(self._run)

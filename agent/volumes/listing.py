@@ -106,7 +106,7 @@ def join(parent: bytes, name: bytes) -> bytes:
     return parent + b"/" + name if parent else name
 
 
-def is_path_inside_tree(path: bytes) -> bool:
+def is_safe_relative_path(path: bytes) -> bool:
     """Whether a path is relative, and has no zero byte and no empty, `.` or `..` component. It does not read the disk."""
     return not {b"", b".", b".."} & set(path.split(b"/")) and b"\0" not in path
 

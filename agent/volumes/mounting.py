@@ -29,7 +29,7 @@ _WINDOWS_SHARES = ("cifs", "smb3")
 log = logging.getLogger(__name__)
 
 
-def check_same_options(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: bool) -> None:
+def check_same_driver_and_options(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: bool) -> None:
     """Raises FailedPrecondition if the existing volume has another driver or other options than the wanted one.
 
     If `is_lenient`, it only logs a warning, as in Docker, unless `wanted` names a plugin that is not the volume's driver."""

@@ -58,14 +58,14 @@ class _OpenFileScanner:
             if found is self._next:
                 self._next = {}
             if device not in found:
-                found[device] = list(_open_files(device))
+                found[device] = list(_files_open_for_writing(device))
             return found[device]
 
 
 _SCANS = _OpenFileScanner()
 
 
-def _open_files(device: int) -> Iterator[_OpenFile]:
+def _files_open_for_writing(device: int) -> Iterator[_OpenFile]:
     """Yields the link in /proc, the inode and the ctime for each descriptor that can write to a regular file on `device`.
 
     It uses `statx`, which can answer from the kernel's cache. `stat` could hang on a file whose file server is down."""

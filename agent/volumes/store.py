@@ -52,7 +52,7 @@ from agent.volumes.inventory import VolumeInventory, is_empty, is_named_volume
 from agent.volumes.mounting import (
     CHECK_TIMEOUT,
     COPY_TIMEOUT,
-    check_same_options,
+    check_same_driver_and_options,
     fill_from_image_directory,
     is_mounted,
     mount_volume,
@@ -165,19 +165,19 @@ class VolumeStore(VolumeInventory):
                     await run_shielded(asyncio.to_thread(self._write_spec, stored))
                 if is_new:
                     self._check_same_options(spec)
-                await self._mount(container_id, spec.name, image)
+                await self._mount_if_needed(container_id, spec.name, image)
                 if writes and self._needs_version_history(spec.name):
                     await asyncio.to_thread(self.history.advance_before_writes, spec.name)
                 self._provided.add(container_id)
                 if not self.is_standalone(container_id):
                     self._record_time_of_use(spec.name)
-                    self._mark_as_expected(spec.name)
+                    self._mark_as_expected_if_data_volume(spec.name)
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be prepared: {error}") from error
             finally:
                 self.swarm.changed()
 
-    def accept_options(self, task_id: str, wanted: types.VolumeSpec, at: float) -> None:
+    def accept_options_that_task_ran_with(self, task_id: str, wanted: types.VolumeSpec, at: float) -> None:
         """Lets mounts with the driver options of `wanted` use the existing volume, although it was created with other options.
 
         The task `task_id` has run with `wanted` until the time `at`. Nothing is recorded if that task used an earlier
@@ -288,7 +288,7 @@ class VolumeStore(VolumeInventory):
                         name, None if is_recent else await asyncio.to_thread(self._estimate_last_use, name)
                     )
                 if not self.users(name):
-                    await self._unmount(name)
+                    await self._unmount_unless_plugin_volume(name)
             self.swarm.changed()
         self._provided.discard(container_id)
         for name in self.anonymous_volumes_of(container_id):
@@ -317,7 +317,7 @@ class VolumeStore(VolumeInventory):
     async def _remove_anonymous(self, volume: Path) -> None:
         driver = self.plugin_of(volume.name) or "local"
         await self._remove_from_plugin(volume.name)
-        await self._unmount(volume.name)  # before anything below it is removed
+        await self._unmount_unless_plugin_volume(volume.name)  # before anything below it is removed
         self._spec_file(volume.name).unlink(missing_ok=True)
         await discard_tree(volume)
         self.swarm.changed()
@@ -367,7 +367,7 @@ class VolumeStore(VolumeInventory):
                 if had_copy or was_expected:
                     return size
                 raise NotFound(f"there is no volume {name} on this node")
-            await self._unmount(name)
+            await self._unmount_unless_plugin_volume(name)
             if counts:
                 size += await self.size(name) or 0
             async with scratch(self._directory / SCRATCH, remove_tree if counts else discard_tree) as directory:
@@ -477,7 +477,7 @@ class VolumeStore(VolumeInventory):
             self._write_spec(spec or types.VolumeSpec(name=name))
             durable.rename(content, self.path(name))
         self._record_time_of_use(name, used_at)
-        self._mark_as_expected(name)
+        self._mark_as_expected_if_data_volume(name)
 
     def add_labels(self, name: str, labels: Mapping[str, str]) -> None:
         """Adds or overwrites labels of a volume. That rewrites its spec file, and so changes its `created_at`. Raises
@@ -522,7 +522,7 @@ class VolumeStore(VolumeInventory):
     def _lock(self, name: str) -> asyncio.Lock:
         return self._locks.setdefault(name, asyncio.Lock())
 
-    def _mark_as_expected(self, name: str) -> None:
+    def _mark_as_expected_if_data_volume(self, name: str) -> None:
         """Records that the volume must exist on this node, so that its loss is noticed.
 
         It does nothing for anonymous volumes, caches, and volumes with driver options or a plugin."""
@@ -537,7 +537,9 @@ class VolumeStore(VolumeInventory):
 
         Other options cause only a warning if this host is in no swarm, as in Docker, or if a task has already run with them."""
         existing = self._spec(wanted.name)
-        check_same_options(wanted, existing, is_lenient=not self.swarm.node_id or self._accepted.has(wanted, existing))
+        check_same_driver_and_options(
+            wanted, existing, is_lenient=not self.swarm.node_id or self._accepted.has(wanted, existing)
+        )
 
     def _check_may_write(self, container_id: str, spec: types.VolumeSpec) -> None:
         """Checks that the container may write to the volume.
@@ -594,13 +596,13 @@ class VolumeStore(VolumeInventory):
             await asyncio.to_thread(durable.sync, self._directory)
         self._emit("volume", "create", spec.name, {"driver": spec.driver or "local"})
 
-    async def _mount(self, container_id: str, name: str, image: Path | None) -> None:
+    async def _mount_if_needed(self, container_id: str, name: str, image: Path | None) -> None:
         """Mounts a volume that has options or a plugin, unless it is mounted already. An empty one is filled from the image."""
         if self.plugin_of(name):
             await self.plugins.mount_for_container(container_id, self._spec(name), image)
         elif (spec := self._spec(name)).options:
             await mount_volume(spec, self.path(name), image)
 
-    async def _unmount(self, name: str) -> None:
+    async def _unmount_unless_plugin_volume(self, name: str) -> None:
         if is_mounted(self.path(name)) and not self.plugin_of(name):
             await asyncio.to_thread(unmount, self.path(name))  # it first writes to the file server, which may be gone

@@ -78,7 +78,7 @@ def open_empty_subpath(volume: Path, subpath: str) -> Iterator[Path | None]:
         yield found
 
 
-def has_nothing_at(volume: Path, subpath: str) -> bool:
+def is_subpath_missing_or_empty(volume: Path, subpath: str) -> bool:
     """Whether the subpath is missing, or an empty directory. Raises OSError."""
     try:
         os.close(open_beneath(volume, subpath))

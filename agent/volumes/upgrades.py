@@ -19,9 +19,9 @@ from swarm.host.paths import exists
 
 from agent.host.disk import make_room, within_room
 from agent.volumes.additions import DataFiles, data_files_from_records
-from agent.volumes.file_lists import read_file_list
+from agent.volumes.file_lists import list_files_and_apply
 from agent.volumes.replication.capture import Limits, Quiesce, capture_together, has_reflinks
-from agent.volumes.replication.generations import superseded_name
+from agent.volumes.replication.generations import unused_name_for_replaced_files
 from agent.volumes.replication.snapshots import CONTENT
 from agent.volumes.store import VolumeStore
 
@@ -39,12 +39,12 @@ async def fingerprint(path: Path) -> str:
     """A digest that changes if any file below `path` changes. Raises OSError, SwarmError.
 
     It ignores the times of directories, so a lock file that was created and removed again does not change it."""
-    return await read_file_list(path, lambda records: _fingerprint_of_records(records()))
+    return await list_files_and_apply(path, lambda records: _fingerprint_of_records(records()))
 
 
 async def fingerprint_and_data_files(path: Path, target: str) -> tuple[str, DataFiles]:
     """The results of `fingerprint` and `list_data_files`, from one list of the files. Raises OSError, SwarmError."""
-    return await read_file_list(
+    return await list_files_and_apply(
         path, lambda records: (_fingerprint_of_records(records()), data_files_from_records(records(), target))
     )
 
@@ -60,7 +60,9 @@ def _fingerprint_of_records(records: Iterable[bytes]) -> str:
     return f"{combined:064x}"
 
 
-async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quiesce: Quiesce, clock: Clock) -> None:
+async def take_database_snapshots(
+    store: VolumeStore, snapshots: Mapping[str, str], quiesce: Quiesce, clock: Clock
+) -> None:
     """Takes snapshots of a database's volumes at one instant. `snapshots` maps each volume to the name of its snapshot.
 
     It first prunes the oldest snapshots. It copies most files before it enters `quiesce`, which stops all writers. Raises
@@ -130,7 +132,9 @@ async def store_directory_as_release_snapshot(store: VolumeStore, volume: str, n
     await store.change_on_disk(store.keep_as_volume, name, content, {RELEASE: await fingerprint(content)})
 
 
-async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Callable[[], bool], clock: Clock) -> None:
+async def restore_database_snapshots(
+    store: VolumeStore, snapshots: Mapping[str, str], is_alone: Callable[[], bool], clock: Clock
+) -> None:
     """Replaces each volume with a copy of its snapshot. Its current files are kept as a volume `NAME.before-TIME`.
 
     `is_alone` returns whether no other container has used the volumes since the snapshots. Raises InUse if one has, or
@@ -144,7 +148,7 @@ async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Ca
         def swap_in_snapshots() -> None:
             for name, snapshot in snapshots.items():
                 store.history.record_restore(name, None, None)  # so the copies on other nodes follow
-                aside = superseded_name(store, name, clock.wall())
+                aside = unused_name_for_replaced_files(store, name, clock.wall())
                 store.replace_keeping_old(name, contents[snapshot], aside, {FAILED: touched[name]})
 
         async with store.locked(snapshots):

@@ -15,7 +15,7 @@ from orchestrator.api.calls import Calls, Context
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
-from orchestrator.core.teams.admission import owning_team
+from orchestrator.core.teams.admission import require_owning_team
 from orchestrator.core.teams.sources import check_source_deploys_own_stack
 
 DATA_KEY_BYTES = 32
@@ -57,7 +57,7 @@ class AgeKeyCalls(Calls):
         caller, team = current_peer(), snapshot.teams.owner_of(request.stack)
         check_source_deploys_own_stack(caller, request.stack)
         if is_team_member(caller):  # the stack may have got another owner since the first check
-            owning_team(snapshot, caller.deploys, "stack", request.stack)
+            require_owning_team(snapshot, caller.deploys, "stack", request.stack)
         private_key = (team or require_cluster(snapshot)).age_key
         return teams.DecryptDataKeyResponse(
             data_key=_data_key(request, private_key) if private_key else b"", team=team.spec.name if team else ""

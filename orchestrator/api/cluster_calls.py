@@ -33,7 +33,7 @@ from orchestrator.core.identity.certificates import (
 )
 from orchestrator.core.identity.membership import manager_addresses, require_cluster, split_advertised_address
 from orchestrator.core.identity.named_proxies import check_host_name_is_unambiguous, resolve_proxy_host_names
-from orchestrator.core.identity.signing import new_authority, sign
+from orchestrator.core.identity.signing import create_replacement_ca, sign
 from orchestrator.core.images import catalog
 from orchestrator.core.objects import backups
 from orchestrator.core.objects.encryption import check_encryption_change
@@ -143,7 +143,7 @@ class ClusterCalls(Calls):
         if self._replayed(types_pb2.Cluster, request.request_id) is None:
             rotation.check_may_rotate(self.store.snapshot())
         now = self.clock.wall()
-        ca = await new_authority(before, request.certificate_pem, request.private_key_pem, now=now)
+        ca = await create_replacement_ca(before, request.certificate_pem, request.private_key_pem, now=now)
 
         def decide(snapshot: Snapshot) -> list[Change]:
             rotation.check_may_rotate(snapshot)

@@ -161,7 +161,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
             if request.brief:
                 return control_pb2.GetNetworkResponse(network=network)
             response = control_pb2.GetNetworkResponse(network=network, tasks=lists.tasks_on(snapshot, network))
-            if seconds := networks.seconds_until_removable(snapshot, network):
+            if seconds := networks.stop_timeout_of_blocking_tasks(snapshot, network):
                 response.leave_timeout.CopyFrom(duration(seconds))
             return response
 

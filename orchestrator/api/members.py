@@ -31,12 +31,12 @@ from orchestrator.core.queries.lookup import find
 from orchestrator.core.services.quotas import predict_quota_obstacles
 from orchestrator.core.store import Kind, Remove, Store, kinds
 from orchestrator.core.teams.admission import (
-    check_release_policy,
+    check_may_run_release_checks,
     check_spec,
-    owning_team,
+    require_owning_team,
+    require_team_specs,
     spec_obstacles,
     stack_obstacles,
-    team_specs,
 )
 from orchestrator.core.teams.builds import check_may_name_image, check_may_use_image
 from orchestrator.core.teams.images import image_rights
@@ -74,7 +74,7 @@ class _Request:
         self._snapshot, self._teams = self.store.snapshot(), self.caller.deploys
 
     def name(self, noun: str, name: str) -> None:
-        owning_team(self._snapshot, self._teams, noun, name)
+        require_owning_team(self._snapshot, self._teams, noun, name)
 
     def reference(self, request: Any, kind: Kind[Any]) -> None:
         """Checks that the caller's team owns the request's object, and replaces the reference by its id.
@@ -93,12 +93,12 @@ class _Request:
         check_spec(self._snapshot, self._teams, kind, spec)
 
     def service(self, spec: ServiceSpec) -> None:
-        team = owning_team(self._snapshot, self._teams, "service", spec.name)
+        team = require_owning_team(self._snapshot, self._teams, "service", spec.name)
         if found := list(spec_obstacles(self._snapshot, team, kinds.SERVICE, _with_routes(spec))):
             raise error_for_obstacles(team, [*found, *predict_quota_obstacles(self._snapshot, team, [spec])])
 
     def create_service(self, request: control.CreateServiceRequest) -> None:
-        team = owning_team(self._snapshot, self._teams, "service", request.spec.name)
+        team = require_owning_team(self._snapshot, self._teams, "service", request.spec.name)
         if not request.spec.task.networks and DEFAULT_NETWORK not in team.networks:
             request.spec.task.networks.add(network=default_network_of(team))
         self.service(request.spec)
@@ -160,29 +160,29 @@ class _Request:
         if found:
             files = [(kind, spec.name, len(spec.data)) for kind, spec in specs if kind in (kinds.SECRET, kinds.CONFIG)]
             raise error_for_obstacles(team, [*found, *predict_quota_obstacles(seen, team, stack.services, files)])
-        self._teams = frozenset({owning_team(self._snapshot, self._teams, "stack", request.name).name})
-        check_release_policy(self._snapshot, team, request.name, request.policy)
+        self._teams = frozenset({require_owning_team(self._snapshot, self._teams, "stack", request.name).name})
+        check_may_run_release_checks(self._snapshot, team, request.name, request.policy)
         for each in request.contents.external:  # the plan would say whether it exists
             if each.kind != kinds.NETWORK.name or not seen.networks.named(each.name):
                 self.name(each.kind[:80], each.name)
 
     def check_images(self, request: control.CheckImagesRequest) -> None:
         digests = {split_reference(image).digest for image in request.images} - {""}
-        rights = image_rights(self._snapshot, team_specs(self._snapshot, self._teams), digests)
+        rights = image_rights(self._snapshot, require_team_specs(self._snapshot, self._teams), digests)
         for image in request.images:
             check_image(rights, image)
         if request.HasField("routed"):
             self.service(request.routed.spec)
 
     def publish_image(self, request: PublishImageRequest) -> None:
-        teams = team_specs(self._snapshot, self._teams)
+        teams = require_team_specs(self._snapshot, self._teams)
         for name in request.names or [""]:
             check_may_name_image(self._snapshot, teams, name)
         for source in request.sources:
             check_may_use_image(self._snapshot, teams, source.image_id)
 
     def unpublish_image(self, request: UnpublishImageRequest) -> None:
-        check_may_name_image(self._snapshot, team_specs(self._snapshot, self._teams), request.name)
+        check_may_name_image(self._snapshot, require_team_specs(self._snapshot, self._teams), request.name)
 
 
 def _with_routes(spec: ServiceSpec) -> ServiceSpec:

@@ -40,15 +40,15 @@ from orchestrator.api.usage_history import read_node_usage, read_usage
 from orchestrator.core.consensus import Consensus, Member
 from orchestrator.core.controllers.progress import TaskCounter
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.identity.monitoring import changes_setting_monitoring, token_for_task_metrics
+from orchestrator.core.identity.monitoring import changes_to_turn_monitoring_on_or_off, token_for_task_metrics
 from orchestrator.core.queries.lookup import find, find_node, find_service
 from orchestrator.core.services.quotas import team_usage
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
 from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.core.teams.visibility import VisibilityFilter, visible_service_ids, visible_snapshot
 from orchestrator.features.findings import Observed, all_findings
-from orchestrator.features.findings.cluster.leaderless import missing_tasks
-from orchestrator.features.findings.cluster.managers import voters
+from orchestrator.features.findings.cluster.leaderless import tasks_not_confirmed_by_agents
+from orchestrator.features.findings.cluster.managers import voting_manager_ids
 from orchestrator.features.findings.finding import STEP
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.scope import find_scope, findings_in_scope
@@ -176,7 +176,7 @@ class OverviewService(OverviewServicer):
     ) -> monitoring_pb2.SetMonitoringResponse:
         await self._read()
         await self.transactions.update(
-            partial(changes_setting_monitoring, enabled=request.enabled, now=self.clock.wall())
+            partial(changes_to_turn_monitoring_on_or_off, enabled=request.enabled, now=self.clock.wall())
         )
         keys = require_cluster(self.store.snapshot()).monitoring
         token = token_for_task_metrics(keys) if request.scrapes_tasks else keys.token
@@ -302,7 +302,7 @@ def status_of(
     services = [service for service in (scope.services if scope else visible.services) if not service.removing]
     status = overview_pb2.GetStatusResponse(
         leader=snapshot.nodes.name_of(observed.consensus.leader_id),
-        managers=len(voters(observed.consensus)),
+        managers=len(voting_manager_ids(observed.consensus)),
         nodes=len(snapshot.nodes),
         services=len(services),
         only_teams=is_team_member(caller),
@@ -312,13 +312,13 @@ def status_of(
     guard = observed.own_faults.guard
     with guard("the summary of the swarm"):
         counts, visibility = TaskCounter(snapshot), VisibilityFilter(snapshot, caller)
-        missing = Counter(task.service_id for task in missing_tasks(snapshot, observed.answers))
+        missing = Counter(task.service_id for task in tasks_not_confirmed_by_agents(snapshot, observed.answers))
         for service in services:
             with guard(STEP, kinds.SERVICE, service.id):
                 status.running_tasks += counts.of(service).running - missing[service.id]
         status.encryption.CopyFrom(views.encryption(snapshot))
         ages = (each for each in backup_ages(snapshot, now) if visibility.sees("stack", each.name))
-        status.backups.extend(each for each in ages if not scope or each.name == scope.backup_name)
+        status.backups.extend(each for each in ages if not scope or each.name == scope.name_in_backup_list)
     findings = visible_findings(snapshot, all_findings(snapshot, observed, now), caller, now)
     if scope:
         findings = findings_in_scope(snapshot, findings, scope, has_leader=bool(observed.consensus.leader_id))

@@ -15,7 +15,7 @@ from orchestrator.core.queries.clone_guards import spec_with_effective_routes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.teams.visibility import visible_routed_services
 from orchestrator.features.https.state import CertificateState, certificate_state
-from orchestrator.features.https.upkeep import certificate_routes
+from orchestrator.features.https.upkeep import certificate_route_by_domain
 
 _FILTERS: Mapping[str, Predicate[RouteSummary]] = {
     "name": lambda summary, value: summary.name.startswith(value),
@@ -36,7 +36,7 @@ def list_routes(snapshot: Snapshot, request: ListRequest, caller: Peer, now: flo
         for route in spec_with_effective_routes(snapshot, service.spec).routes
     )
     found = sorted(matching(routes, request.filters, _FILTERS), key=_key)
-    choosing = certificate_routes(snapshot)
+    choosing = certificate_route_by_domain(snapshot)
 
     @cache
     def state_of(domain: str) -> CertificateState:

@@ -93,7 +93,9 @@ class SiteCalls(Calls):
         self, request: control_pb2.GetSiteAuthorityRequest, context: Context
     ) -> control_pb2.GetSiteAuthorityResponse:
         await self._read()
-        await self.transactions.update(lambda snapshot: internal_ca.create_missing_keys(snapshot, self.clock.wall()))
+        await self.transactions.update(
+            lambda snapshot: internal_ca.changes_to_create_missing_keys(snapshot, self.clock.wall())
+        )
         keys = require_cluster(self.store.snapshot()).site_keys
         return control_pb2.GetSiteAuthorityResponse(certificate_pem=keys.ca_pem)
 

@@ -25,8 +25,13 @@ from orchestrator.backups.jobs import PERIOD, BackupJob, run_jobs
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.volumes.backups import read_back
 from orchestrator.core.volumes.backups.read_back import PARTS, verification_progress_of
-from orchestrator.core.volumes.backups.schedule import RETRY, Subject, objects_with_backups, repository_for_next_backup
-from orchestrator.core.volumes.backups.spared import count_verified_part
+from orchestrator.core.volumes.backups.schedule import (
+    RETRY,
+    Subject,
+    objects_with_backup_target,
+    repository_for_next_backup,
+)
+from orchestrator.core.volumes.backups.spared import record_part_result_for_candidate
 
 log = logging.getLogger(__name__)
 
@@ -79,7 +84,7 @@ class BackupReader:
                 after = read_back.progress_after_result(
                     progress, damage, read_back.verification_interval(snapshot.cluster), now
                 )
-                count_verified_part(after, before)
+                record_part_result_for_candidate(after, before)
             read_back.store_verification_progress(changed.backup, after)
             return [Update(changed)]
 
@@ -100,7 +105,7 @@ class BackupReader:
 
 
 def _is_wanted(snapshot: Snapshot, subject: Subject) -> bool:
-    targets = (each.spec.backups.target for each in objects_with_backups(snapshot) if each.id == subject.id)
+    targets = (each.spec.backups.target for each in objects_with_backup_target(snapshot) if each.id == subject.id)
     return bool(read_back.verification_interval(snapshot.cluster)) and subject.spec.backups.target in targets
 
 
@@ -109,7 +114,7 @@ def due_subjects(snapshot: Snapshot, now: float, leading_for: float) -> list[Sub
     interval = read_back.verification_interval(snapshot.cluster)
     due = (
         each
-        for each in objects_with_backups(snapshot)
+        for each in objects_with_backup_target(snapshot)
         if interval and read_back.is_verification_due(verification_progress_of(each), interval, now)
     )
     able = (

@@ -43,7 +43,11 @@ from orchestrator.core.volumes.backups.schedule import (
 )
 from orchestrator.core.volumes.backups.sets import DueBackupSet, backup_groups, due_backup_sets
 from orchestrator.core.volumes.backups.spared import record_backup_for_verification
-from orchestrator.core.volumes.contents import has_unknown_backups, node_yet_to_report_volumes, nodes_never_given_volume
+from orchestrator.core.volumes.contents import (
+    needs_backup_repository_scan,
+    node_yet_to_report_volumes,
+    nodes_never_given_volume,
+)
 
 log = logging.getLogger(__name__)
 
@@ -72,7 +76,7 @@ class ScheduledBackups:
         snapshot, now = self.store.snapshot(), self.clock.wall()
         if snapshot.nodes.ids_in_state(NODE_STATE_READY) and node_yet_to_report_volumes(snapshot) is None:
             for volume in snapshot.table(kinds.VOLUME):
-                if has_unknown_backups(snapshot, volume):
+                if needs_backup_repository_scan(snapshot, volume):
                     yield BackupJob([volume.id], partial(self._check, snapshot, volume))
         for due in sorted(due_backup_sets(snapshot, now), key=lambda each: each.volumes[0].backup.attempted_at.seconds):
             ids = [id_ for each in due.volumes for id_ in (each.id, each.home.node_id)]

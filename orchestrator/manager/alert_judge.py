@@ -31,7 +31,7 @@ from orchestrator.core.services.alert_watch import (
     ReleaseCondition,
     alert_watch_of,
     alerts_that_can_fail_update,
-    lacks_alert_verdict,
+    awaits_alert_verdict,
 )
 from orchestrator.core.store import Snapshot, Store, Transactions, Update, kinds
 from orchestrator.core.store.rounds import Rounds
@@ -51,7 +51,7 @@ class AlertJudge:
     _silent_since: dict[str, float] = field(default_factory=dict)  # when Prometheus stopped answering, by service id
 
     async def run(self) -> None:
-        rounds = Rounds(self.store, [kinds.SERVICE], lacks_alert_verdict, INTERVAL)
+        rounds = Rounds(self.store, [kinds.SERVICE], awaits_alert_verdict, INTERVAL)
         async with asyncio.TaskGroup() as group:
             looks = KeyedTasks(group)
             while True:

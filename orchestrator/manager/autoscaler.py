@@ -58,7 +58,7 @@ class Autoscaler:
                 load = _load(service, cpus, counted, self.total_of(service))
                 wish = scaling.recommend_replicas(snapshot, service, load, self.clock.wall(), self.clock.monotonic())
                 wishes[service.id] = scaling.recent_recommendations(service, wishes[service.id], wish)
-                await self._commit(service, scaling.change_replica_count(service, wishes[service.id]))
+                await self._commit(service, scaling.plan_replica_count_change(service, wishes[service.id]))
             del snapshot  # the next round may be far off
 
     async def _make_room(self, before: Collection[str]) -> set[str]:

@@ -34,7 +34,7 @@ from orchestrator.core.controllers.judging import (
     may_check_error_rate,
     nodes_of_other_services_in_stack,
 )
-from orchestrator.core.controllers.recovery import nodes_with_serving_tasks
+from orchestrator.core.controllers.recovery import live_nodes_with_serving_tasks
 from orchestrator.core.controllers.site_judging import (
     RECENT,
     judge_by_stack_error_rates,
@@ -44,7 +44,7 @@ from orchestrator.core.controllers.site_judging import (
 )
 from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.queries.update_status import is_rollback
-from orchestrator.core.services.site_watch import site_watch_ends_at, site_watch_of
+from orchestrator.core.services.site_watch import site_watch_of, unextended_site_watch_ends_at
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, kinds
 from orchestrator.core.store.rounds import wait_for_work
 
@@ -141,7 +141,7 @@ class Judge:
 
         judged = judge()
         if any(each.site_watch.verdict.failure for each in judged):
-            nodes = nodes_with_serving_tasks(snapshot, services_in_same_stack(snapshot, services[0]))
+            nodes = live_nodes_with_serving_tasks(snapshot, services_in_same_stack(snapshot, services[0]))
             if await self._any_is_silent(nodes, site_ids[0]):
                 return
             judged = judge()  # the store may have changed meanwhile
@@ -163,4 +163,4 @@ class Judge:
 
 def _stage_of(service: Service, now: float) -> Hashable:
     """Changes when the service needs a look at once: its update or rollback has begun, or its watch is over."""
-    return service.revision_id, is_rollback(service), now >= site_watch_ends_at(service)
+    return service.revision_id, is_rollback(service), now >= unextended_site_watch_ends_at(service)

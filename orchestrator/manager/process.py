@@ -81,7 +81,7 @@ from orchestrator.core.identity.certificates import UnlistedCertificateRecorder
 from orchestrator.core.identity.enrolment import CertificatesService, EnrolmentService
 from orchestrator.core.identity.rotation import RotationFinisher
 from orchestrator.core.identity.users.rights import with_current_rights
-from orchestrator.core.queries.proxies import is_proxy_address
+from orchestrator.core.queries.proxies import may_run_proxy_at_address
 from orchestrator.core.queries.standby import may_belong_to_original_swarm
 from orchestrator.core.raft import RaftConfig, RaftNode
 from orchestrator.core.raft.admission import ask_supported_feature_level
@@ -93,7 +93,7 @@ from orchestrator.core.teams.visibility import is_hidden_from
 from orchestrator.features.delivery.clones.keeping import CloneKeeper
 from orchestrator.features.delivery.requests.approval import conclude_rehearsal
 from orchestrator.features.delivery.requests.keeping import keep_request_stages_current
-from orchestrator.features.delivery.sources.budget import Workspaces
+from orchestrator.features.delivery.sources.budget import WorkspaceCache
 from orchestrator.features.delivery.sources.follower import SourceFollower
 from orchestrator.features.delivery.sources.workers import SandboxedSourceProcesses
 from orchestrator.features.findings.observer import Observer
@@ -214,7 +214,7 @@ class Manager:
             clock=self._clock,
         )
         self._control = self._make_control()
-        workspaces = Workspaces(self.store, paths.manager)
+        workspaces = WorkspaceCache(self.store, paths.manager)
         self._sources = SourceFollower(
             self.store,
             self._transactions,
@@ -260,7 +260,7 @@ class Manager:
             "user certificates": self._unlisted.run,
         }
 
-    def _platform_loops(self, workspaces: Workspaces, reader: AgentReader) -> dict[str, Loop]:
+    def _platform_loops(self, workspaces: WorkspaceCache, reader: AgentReader) -> dict[str, Loop]:
         """Returns the leader's loops that are built on the core: delivery, backups, images, HTTPS and so on."""
         store, transactions, clock, supervisor = self.store, self._transactions, self._clock, self._supervisor
         releases, to_agent = self._control.releases, self._channels.to_agent
@@ -360,7 +360,7 @@ class Manager:
         callers = CallerChecks(self.store, self.consensus, self._unlisted, self._clock)
 
         def is_proxy_node(address: str) -> bool:
-            return is_proxy_address(self.store.snapshot(), address)
+            return may_run_proxy_at_address(self.store.snapshot(), address)
 
         cluster = RpcServer(
             audit=self._audit.add,
@@ -554,7 +554,7 @@ class Manager:
             "other managers": self._observer.watch_manager_reachability,
             "causes of silence": partial(self._observer.watch_silent_nodes, self._examine),
             "garbage collection": footprint.keep_small,
-            "leader alerts": partial(self._notifier.watch_leader, self._node_id),
+            "leader alerts": partial(self._notifier.report_leader_loss_and_return, self._node_id),
             "autolock": AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run,
             "certificate date": partial(
                 keep_valid, self._keys, self._options.paths.certificates, self.store, self._clock

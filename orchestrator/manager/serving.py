@@ -8,7 +8,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.store import Snapshot, Store, kinds
 from orchestrator.features.https.orders import certificate_in_use
-from orchestrator.features.https.upkeep import certificate_routes
+from orchestrator.features.https.upkeep import certificate_route_by_domain
 
 TIMEOUT = 3.0  # seconds; the update is stored, so a slow proxy only gets it later
 
@@ -24,6 +24,6 @@ async def until_served(
 
 
 def _has_certificates(snapshot: Snapshot, spec: ServiceSpec) -> bool:
-    deciding = certificate_routes(snapshot)
+    deciding = certificate_route_by_domain(snapshot)
     routes = (deciding[route.domain] for route in spec.routes if route.domain in deciding)
     return all(route.certificate.name or certificate_in_use(snapshot, route.domain) for route in routes)

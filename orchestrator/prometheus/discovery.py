@@ -16,7 +16,7 @@ from swarm.rules.task_causes import has_left
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.queries.scraping import NO_STACK, ScrapeSettings, scraped_tasks, services_with_scrape_label
+from orchestrator.core.queries.scraping import NO_STACK, ScrapeSettings, scraped_tasks, services_with_scrape_settings
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import bare_address, node_name
@@ -53,7 +53,7 @@ def nodes(snapshot: Snapshot, _: Mapping[str, str], relay: str = "") -> Iterator
 
 def services(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[TargetGroup]:
     """Every service with the label `prometheus.port`, by its name. One of its tasks responds."""
-    for service, scraping in services_with_scrape_label(snapshot):
+    for service, scraping in services_with_scrape_settings(snapshot):
         yield from _direct_targets(service.spec.name, scraping, _service_labels(service))
 
 
@@ -62,7 +62,7 @@ def tasks(snapshot: Snapshot, query: Mapping[str, str]) -> Iterator[TargetGroup]
 
     A task without such an address has a group without targets, which says so."""
     network = query.get("network", "")
-    for service, scraping in services_with_scrape_label(snapshot):
+    for service, scraping in services_with_scrape_settings(snapshot):
         for task in filter(is_live, snapshot.tasks.of_service(service.id)):
             node = snapshot.nodes.get(task.node_id)
             if node is None or task.status.state < types.TASK_STATE_STARTING:
@@ -80,7 +80,7 @@ def relayed_tasks(snapshot: Snapshot, _: Mapping[str, str], relay: str) -> Itera
     """Each port of these tasks, at the monitoring port `relay`.
 
     No label is empty, because an exporter's own label of that name would then take its place."""
-    for service, scraping in services_with_scrape_label(snapshot):
+    for service, scraping in services_with_scrape_settings(snapshot):
         shared = _service_labels(service)
         for task, port in product(scraped_tasks(snapshot, service), map(str, scraping.ports)):
             name = task_name(task.service_name, task.slot, task.node_id)

@@ -23,7 +23,7 @@ from orchestrator.api.dashboards.prometheus import Ask, QueryRefused
 from orchestrator.core.controllers.firing import alert_firing_since
 from orchestrator.core.controllers.scaling import ExpressionValue
 from orchestrator.core.queries.expressions import alerts_to_evaluate, has_monitoring, promql_scope_of
-from orchestrator.core.queries.scraping import scraped_tasks, services_with_scrape_label
+from orchestrator.core.queries.scraping import scraped_tasks, services_with_scrape_settings
 from orchestrator.core.store import Snapshot, Store, kinds
 from orchestrator.core.store.rounds import Rounds
 from orchestrator.features.findings.finding import ExpressionProblem, ExpressionResult, ReadingKey
@@ -178,6 +178,6 @@ def _are_all_scraped(
     scope, names = promql_scope_of(snapshot, service), set().union(*exporters.values())
     return all(
         targets.get(each.spec.name, 0) >= max(1, len(scraped_tasks(snapshot, each))) * len(scraping.ports)
-        for each, scraping in services_with_scrape_label(snapshot)
+        for each, scraping in services_with_scrape_settings(snapshot)
         if each.spec.name in names or (missing_metrics(exporters) and promql_scope_of(snapshot, each) == scope)
     )

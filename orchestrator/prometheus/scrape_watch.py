@@ -13,7 +13,7 @@ from swarm.monitoring.scrapes import MAX_SAMPLES, TASKS_JOB
 
 from orchestrator.api.dashboards.prometheus import Ask, Prometheus
 from orchestrator.api.nodes.agents import AgentChannel
-from orchestrator.core.queries.scraping import has_scrape_label, scraped_tasks, services_with_scrape_label
+from orchestrator.core.queries.scraping import has_scrape_label, scraped_tasks, services_with_scrape_settings
 from orchestrator.core.store import Snapshot, Store, kinds
 from orchestrator.core.store.rounds import Rounds
 from orchestrator.features.findings.finding import FailedScrape, UnscrapedService
@@ -35,7 +35,7 @@ async def watch_scrapes(store: Store, to_agent: AgentChannel, observer: Observer
     rounds = Rounds(store, [kinds.SERVICE], has_scrape_label, INTERVAL)
     while True:
         await rounds.wait()
-        if not any(services_with_scrape_label(store.snapshot())):
+        if not any(services_with_scrape_settings(store.snapshot())):
             observer.unscraped = {}
             continue
         with suppress(SwarmError):  # the last answer stays; a Prometheus that does not run has a finding of its own
@@ -61,7 +61,7 @@ def unscraped_services(
     for row in rows:
         by_name[row.get("service", "")].append(row)
     found = {}
-    for service, scraping in services_with_scrape_label(snapshot):
+    for service, scraping in services_with_scrape_settings(snapshot):
         own, tasks = by_name[service.spec.name], {task.id for task in scraped_tasks(snapshot, service)}
         failures = tuple(
             FailedScrape(row["task_id"], int(row["port"]), _reason(errors.get((row["task_id"], row["port"]), "")))

@@ -28,7 +28,7 @@ class RunningWriteTracker:
         self._queued = self._completed = 0  # sectors
 
     @property
-    def sectors_seen(self) -> int:
+    def written_sector_count(self) -> int:
         """How many written sectors the trace has shown. The caller compares this with the device's own counter.
 
         Linux 6.1 counts a write at its start, and 6.12 at its end."""

@@ -71,7 +71,7 @@ class ChangedBlockTracker:
         disk.files.add(self)
 
     @property
-    def knows_changes(self) -> bool:
+    def has_tracked_all_writes(self) -> bool:
         return self._written is not None and not self._disk.is_closed
 
     def take_changes(self, file: int, size: int) -> BlockChanges | None:
@@ -215,12 +215,12 @@ class _TracedDisk:
     def _run(self) -> None:
         try:
             while not self.is_closed:
-                self._drain_trace(until=time.monotonic() + READ_INTERVAL)
+                self._keep_reading_trace(until=time.monotonic() + READ_INTERVAL)
                 self._distribute_writes()
         finally:
             self.close()
 
-    def _drain_trace(self, until: float) -> None:
+    def _keep_reading_trace(self, until: float) -> None:
         """Reads events soon after they arrive. Any program on the disk can fill the trace with a burst of writes."""
         while not self.is_closed and (left := until - time.monotonic()) > 0:
             self._trace.wait(left)

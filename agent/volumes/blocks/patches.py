@@ -64,12 +64,12 @@ class PatchBaseline:
                         files.ignoring_errnos(*PATH_GONE_ERRNOS),
                         files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory) as handle,
                     ):
-                        self._track_file(source, path, handle, before.get(path))
+                        self._track_file_if_possible(source, path, handle, before.get(path))
 
-    def _track_file(self, source: Path, path: bytes, handle: int, known: _TrackedFile | None) -> None:
+    def _track_file_if_possible(self, source: Path, path: bytes, handle: int, known: _TrackedFile | None) -> None:
         if not stat.S_ISREG((status := os.fstat(handle)).st_mode):
             return
-        if known is not None and known.blocks.knows_changes and known.status.st_ino == status.st_ino:
+        if known is not None and known.blocks.has_tracked_all_writes and known.status.st_ino == status.st_ino:
             known.busy_for = known.busy_for - 1 if known.status.st_ctime_ns == status.st_ctime_ns else BUSY_ROUNDS
             known.status = status
             self.files[path] = known
@@ -146,7 +146,7 @@ class BlockPatches:
         if self._parts[path] and status.st_size and not secrets.randbelow(len(self._ends)):
             start = end.sample_at = secrets.randbelow(status.st_size) // files.PIECE_BYTES * files.PIECE_BYTES
             with files.opened(files.descriptor_path(handle), os.O_RDONLY | os.O_DIRECT) as file:
-                end.sample_digest = digest_of_piece(file, start)
+                end.sample_digest = sha256_of_mebibyte_at(file, start)
 
     def _spool_blocks(self, path: bytes, found: Iterator[tuple[int, bytes]], check: Callable[[int], None]) -> None:
         parts = self._parts.setdefault(path, [])
@@ -168,7 +168,7 @@ class BlockPatches:
                 yield end
 
 
-def digest_of_piece(file: int, start: int) -> bytes:
+def sha256_of_mebibyte_at(file: int, start: int) -> bytes:
     """The SHA-256 of up to 1 MiB of the file, from the offset `start` on."""
     ((_, data),) = files.read_ranges(file, [(start, start + files.PIECE_BYTES)])
     return hashlib.sha256(data).digest()

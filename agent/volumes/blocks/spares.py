@@ -24,9 +24,9 @@ from swarm.v1.copies_pb2 import FilePatch
 
 from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes, write_attributes, write_times
-from agent.volumes.blocks.patches import BUSY_ROUNDS, digest_of_piece
+from agent.volumes.blocks.patches import BUSY_ROUNDS, sha256_of_mebibyte_at
 from agent.volumes.blocks.ranges import Ranges, intersect_ranges, ranges_from_edges, union
-from agent.volumes.listing import PATH_GONE_ERRNOS, Tree, is_path_inside_tree, split
+from agent.volumes.listing import PATH_GONE_ERRNOS, Tree, is_safe_relative_path, split
 
 MAX_FREE = 2  # versions of a file: one for the next round, and one for when a copy stays as an earlier one
 MAX_MISSED = 200_000  # ranges; a version that has missed more is not worth their memory
@@ -78,7 +78,7 @@ class SpareFiles:
 
         `check` is called with the size of each write before it is made, and may raise to stop the patching."""
         for first in messages:
-            if not is_path_inside_tree(first.path):
+            if not is_safe_relative_path(first.path):
                 raise InvalidArgument(f"{first.path[:80]!r} is not a path inside a volume")
             parent, name = split(first.path)
             with Tree(str(tree)) as opened, ExitStack() as stack:
@@ -91,7 +91,7 @@ class SpareFiles:
                         f"the changed blocks of {os.fsdecode(first.path)!r} cannot be applied, because the copy lacks that file"
                     )
                 old = stack.enter_context(files.opened(files.descriptor_path(handle), os.O_RDONLY))
-                if _changes_only_times(first, old):
+                if _changes_at_most_timestamps(first, old):
                     write_times(Path(files.descriptor_path(old)), first.attributes, follow_symlinks=True)
                     continue
                 stack.callback(self._work.unlink, missing_ok=True)
@@ -138,7 +138,7 @@ def _write_patch(
         written += ((part.offset, part.offset + len(part.data)) for part in message.parts)
         if message.HasField("attributes"):
             files.resize_and_punch_holes(file, message.size, union(ranges_from_edges(message.holes)))
-            if message.sample_digest and message.sample_digest != digest_of_piece(file, message.sample_at):
+            if message.sample_digest and message.sample_digest != sha256_of_mebibyte_at(file, message.sample_at):
                 raise Conflict(
                     f"the copy of {os.fsdecode(path)!r} has the wrong checksum after its changed blocks were applied"
                 )
@@ -146,7 +146,7 @@ def _write_patch(
     raise InvalidArgument(f"the sending node sent only a part of the changed blocks of {os.fsdecode(path)!r}")
 
 
-def _changes_only_times(patch: FilePatch, file: int) -> bool:
+def _changes_at_most_timestamps(patch: FilePatch, file: int) -> bool:
     """Whether the patch leaves the bytes, holes, owner and mode of the file as they are, and changes at most its times."""
     found = read_attributes(files.descriptor_path(file), status := os.fstat(file))
     found.accessed.CopyFrom(patch.attributes.accessed)

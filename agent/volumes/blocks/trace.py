@@ -127,7 +127,7 @@ class DiskWriteTrace:
             time.sleep(wait)
             text = self._read_events()
             self.remapped.update(int(inode, 0) for inode in _REMAP.findall(text))
-            written += self._to_byte_ranges(self._written_sectors(text))
+            written += self._to_byte_ranges(self._parse_and_count_written_sectors(text))
             if self._first_count + self._seen >= counted:
                 return written
         raise OSError(f"the kernel's trace has missed some writes to the disk {self._disk.name}")
@@ -136,7 +136,7 @@ class DiskWriteTrace:
         """The byte ranges of the writes that `read` has already returned, but that have not completed yet, unsorted."""
         return [] if self._bios is None else self._to_byte_ranges(self._bios.running_writes())
 
-    def _written_sectors(self, text: bytes) -> Ranges:
+    def _parse_and_count_written_sectors(self, text: bytes) -> Ranges:
         """The ranges of sectors that this part of the trace shows as written."""
         if self._bios is None:
             requests = _REQUEST.findall(text)
@@ -145,7 +145,7 @@ class DiskWriteTrace:
         written = self._bios.record_events(
             _sector_ranges(_QUEUED.findall(text)), _sector_ranges(_COMPLETED.findall(text))
         )
-        self._seen = self._bios.sectors_seen
+        self._seen = self._bios.written_sector_count
         return written
 
     def _to_byte_ranges(self, sectors: Ranges) -> Ranges:

@@ -7,7 +7,7 @@ from swarm.host.paths import is_dir, is_file
 from swarm.specs.storage.volumes import DRIVER, is_driver_name
 
 from agent.host.disk import entries_or_empty, text_or_empty
-from agent.volumes.plugins.protocol import Endpoint, parse_object
+from agent.volumes.plugins.protocol import Endpoint, parse_json_with_lowercase_keys
 
 MAX_FOUND = 16  # a node's description has a limited size
 
@@ -31,7 +31,7 @@ def _read_endpoint(path: Path) -> Endpoint | None:
     if path.suffix == ".spec" and is_file(path):
         return Endpoint(path.stem, text_or_empty(path).strip())
     if path.suffix == ".json" and is_file(path):
-        fields = parse_object(text_or_empty(path).encode()) or {}
+        fields = parse_json_with_lowercase_keys(text_or_empty(path).encode()) or {}
         tls = fields.get("tlsconfig")
         return Endpoint(path.stem, str(fields.get("addr", "")), tls if isinstance(tls, dict) else {})
     return None

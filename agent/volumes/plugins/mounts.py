@@ -86,7 +86,7 @@ class PluginVolumes:
         With `force`, the node deletes its own records of the volume's mount even if the plugin is down or refuses."""
         async with self._lock(spec.name):
             try:
-                await self._unmount(spec.name)
+                await self._kill_holders_and_unmount(spec.name)
                 plugin = await self._require_plugin(spec)
                 try:
                     await plugin.call("VolumeDriver.Remove", CALL_TIMEOUT, Name=spec.name)
@@ -99,7 +99,7 @@ class PluginVolumes:
                         f"{error}; --force removes the volume from this node, but not from the plugin"
                     ) from error
             await self._remove_mount_record(spec.name)
-            await run_shielded(asyncio.to_thread(durable.remove, self._own_filesystem_marker(spec.name)))
+            await run_shielded(asyncio.to_thread(durable.remove, self._filesystem_root_marker_path(spec.name)))
 
     async def mount_for_container(self, container_id: str, spec: VolumeSpec, image: Path | None) -> None:
         """Mounts the volume for a container, until `release_mounts` is called. An empty volume is filled from the directory
@@ -108,7 +108,7 @@ class PluginVolumes:
         async with self._lock(name):
             plugin, known = await self._require_plugin(spec), self._mounts.get(name)
             if known is None or not known.holders or await self._is_mount_broken(name):
-                await self._unmount(name)
+                await self._kill_holders_and_unmount(name)
                 await self.create(spec)
                 await self._mount(plugin, name)
             if image is not None:
@@ -127,7 +127,7 @@ class PluginVolumes:
                     continue
                 known.holders.remove(container_id)
                 try:
-                    await (self._save_mount_record(name) if known.holders else self._unmount(name))
+                    await (self._save_mount_record(name) if known.holders else self._kill_holders_and_unmount(name))
                 except (SwarmError, OSError) as error:
                     log.warning("the volume %s will be unmounted later: %s", name, error)
         self._lost.pop(container_id, None)
@@ -152,7 +152,7 @@ class PluginVolumes:
                 users = await asyncio.to_thread(self._users, name)
                 known.holders = [each for each in known.holders if each in users]
                 if is_broken or not known.holders:
-                    await self._unmount(name)
+                    await self._kill_holders_and_unmount(name)
 
     async def _is_mount_broken(self, name: str) -> bool:
         return not is_mounted(self._directory / name) or await is_dead_mount(self._directory / name)
@@ -171,11 +171,13 @@ class PluginVolumes:
         # If the plugin has exited meanwhile, this may be the empty directory below its mount.
         await self.drivers.require(plugin.name)
         if is_mounted(self._directory / name, whole=True):
-            await run_shielded(asyncio.to_thread(durable.write_atomically, self._own_filesystem_marker(name), b""))
-        elif exists(self._own_filesystem_marker(name)):
+            await run_shielded(
+                asyncio.to_thread(durable.write_atomically, self._filesystem_root_marker_path(name), b"")
+            )
+        elif exists(self._filesystem_root_marker_path(name)):
             raise PluginRefused(plugin.name, "did not mount the volume again after a failure; restart the plugin")
 
-    async def _unmount(self, name: str) -> None:
+    async def _kill_holders_and_unmount(self, name: str) -> None:
         """Kills the containers that still use the volume, and then unmounts it on the host and in its plugin."""
         known = self._mounts.get(name)
         if known is None:
@@ -202,7 +204,7 @@ class PluginVolumes:
         if known.source and await is_dead_mount(Path(known.source)):
             await asyncio.to_thread(unmount, Path(known.source))
         elif is_clean:
-            await run_shielded(asyncio.to_thread(durable.remove, self._own_filesystem_marker(name)))
+            await run_shielded(asyncio.to_thread(durable.remove, self._filesystem_root_marker_path(name)))
         await self._remove_mount_record(name)
 
     async def _require_plugin(self, spec: VolumeSpec) -> Endpoint:
@@ -221,7 +223,7 @@ class PluginVolumes:
         text = json.dumps(asdict(self._mounts[name])).encode()
         await run_shielded(asyncio.to_thread(durable.write_atomically, self._records / f"{name}.json", text))
 
-    def _own_filesystem_marker(self, name: str) -> Path:
+    def _filesystem_root_marker_path(self, name: str) -> Path:
         return self._records / f"{name}.fs"
 
     async def _remove_mount_record(self, name: str) -> None:

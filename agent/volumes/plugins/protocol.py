@@ -76,7 +76,7 @@ class Endpoint:
             raise PluginDown(self.name, f"did not answer within {timeout:g} s") from None
         except (http.HttpError, OSError) as error:
             raise PluginDown(self.name, f"does not answer: {error}") from error
-        parsed, action = parse_object(response.body), method.partition(".")[2]
+        parsed, action = parse_json_with_lowercase_keys(response.body), method.partition(".")[2]
         if parsed is None and response.status == 200 and response.body.strip():  # perhaps an error that was cut off
             raise PluginDown(self.name, f"answered {action} with invalid JSON")
         found = parsed or {}
@@ -126,7 +126,7 @@ class Endpoint:
         return context
 
 
-def parse_object(text: bytes) -> dict[str, Any] | None:
+def parse_json_with_lowercase_keys(text: bytes) -> dict[str, Any] | None:
     """Parses a JSON object and converts its keys to lower case, because Docker ignores their case.
 
     Returns an empty dict if `text` is JSON but not an object, and None if it is not JSON."""

@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import BackupSet
 from agent.host.disk import disk_error
 from agent.volumes.copies import VolumeMetadata
 from agent.volumes.replication.freezing import Freezer, Frozen
-from agent.volumes.replication.snapshots import next_copy_metadata, snapshots
+from agent.volumes.replication.snapshots import advance_version_for_copy, snapshots
 from agent.volumes.store import VolumeStore
 
 Result = BackUpTogetherResponse.Result
@@ -70,9 +70,9 @@ class VolumeBackups:
         await restic.prepare()
         latest = volume_versions.of_latest(await restic.backups())
         self.store.local_directory(name)
-        version = await next_copy_metadata(self.store, name, self.freezer)
+        version = await advance_version_for_copy(self.store, name, self.freezer)
         if latest is not None and volume_versions.conflicts_with(version, latest):
-            self.store.history.start_new_branch(name)
+            self.store.history.branch_at_next_advance(name)
             raise Conflict(
                 "no backup was made, because the latest backup has writes that the volume lacks; "
                 "`swarmctl status` says what to do"

@@ -166,17 +166,17 @@ class Capture:
         Raises DeadlineExceeded if copying the remaining files would freeze the containers for longer than `limits.max_frozen`.
 
         The files in `unsent` are captured even if they have not changed since the file list."""
-        async with self._translating_errors(SYNC_TIMEOUT):
+        async with self._with_timeout_and_volume_errors(SYNC_TIMEOUT):
             self._changed = await self._processes.enter_async_context(change_detector(self._source, self._listing))
-        async with self._translating_errors():
+        async with self._with_timeout_and_volume_errors():
             await self._run_in_thread(self._pool.add_listed, unsent)
         took = math.inf
         for _ in range(MAX_PASSES):
             began, settled = self._clock.monotonic(), await sync_running_writes(self._source, self._clock, self._limits)
             synced = self._clock.monotonic()
-            async with self._translating_errors(SYNC_TIMEOUT):
+            async with self._with_timeout_and_volume_errors(SYNC_TIMEOUT):
                 changed = await self._changed()
-            async with self._translating_errors():
+            async with self._with_timeout_and_volume_errors():
                 await self._run_in_thread(self._pool.add_before_freeze, changed, settled)
             took, before = self._clock.monotonic() - began, took
             expected = self._clock.monotonic() - synced
@@ -197,13 +197,13 @@ class Capture:
 
     async def copy_last_changes(self) -> None:
         """Copies the rest of the files. Call this while no container writes. Raises DeadlineExceeded if it takes too long."""
-        async with self._translating_errors(self._limits.max_frozen):
+        async with self._with_timeout_and_volume_errors(self._limits.max_frozen):
             await cancel_and_wait(*self._keeping_up)
             await self._run_in_thread(self._pool.add_during_freeze, await self._changed())
 
     async def build(self, target: Path) -> None:
         """Builds the directory `target` from the captured files, and updates `listing` to the captured instant."""
-        async with self._translating_errors():
+        async with self._with_timeout_and_volume_errors():
             await self._run_in_thread(self._pool.build, target)
         await remove_tree(self._pool.directory)
 
@@ -211,7 +211,7 @@ class Capture:
         await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
 
     @asynccontextmanager
-    async def _translating_errors(self, timeout: float | None = None) -> AsyncIterator[None]:
+    async def _with_timeout_and_volume_errors(self, timeout: float | None = None) -> AsyncIterator[None]:
         """Limits the block to `timeout` seconds, and turns a timeout or an OSError into an error that names the volume."""
         name = self._source.name
         try:

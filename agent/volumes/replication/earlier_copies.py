@@ -19,7 +19,7 @@ def earlier_copy_times(store: VolumeStore, name: str) -> list[Timestamp]:
 
 
 @asynccontextmanager
-async def earlier_copy(store: VolumeStore, name: str, at: Timestamp) -> AsyncIterator[Path]:
+async def open_copy_at_or_before(store: VolumeStore, name: str, at: Timestamp) -> AsyncIterator[Path]:
     """Yields a directory with this node's newest copy of the volume from the time `at` or before. The caller must not
     write to it.
 

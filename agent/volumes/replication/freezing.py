@@ -103,7 +103,7 @@ class Freezer:
             failure = f"the volume's --before or --after command `{command}` exited with code {result.exit_code}"
             raise FailedPrecondition(f"{failure}: {output}" if output else failure)
 
-    async def thaw_all(self) -> None:
+    async def thaw_containers_left_frozen(self) -> None:
         """Resumes the containers that an earlier process left frozen. Call this when the agent starts."""
         for path in list(self._place.glob("*")):
             log.warning("unpausing container %s, which swarmd had paused for a copy before it restarted", path.name)

@@ -26,7 +26,7 @@ from agent.volumes.store import VolumeStore
 SAME_AGE = 180.0  # seconds; the managers know the time of a copy without a version only roughly
 
 
-def superseded_name(store: VolumeStore, name: str, now: float) -> str:
+def unused_name_for_replaced_files(store: VolumeStore, name: str, now: float) -> str:
     """An unused volume name `NAME.before-TIME` for the replaced contents of a volume. `now` is in seconds since the
     epoch."""
     while exists(store.path(aside := superseded_volume(name, now))):
@@ -77,15 +77,15 @@ async def _put_into_use(store: VolumeStore, volume: types.Volume, clock: Clock) 
         copy = store.copies.metadata(name) if source is ContentsSource.COPY else None
         if copy is None or exists(store.copies.complete_directory(name)):  # else an earlier attempt has moved it
             if exists(place):
-                aside = superseded_name(store, name, clock.wall())
-                if _has_all_writes(copy, store.history.read(name)):
+                aside = unused_name_for_replaced_files(store, name, clock.wall())
+                if _copy_has_all_local_writes(copy, store.history.read(name)):
                     duplicate = aside
                 await store.change_on_disk(store.rename, name, aside)
             if copy is not None:
                 spec = types.VolumeSpec(name=name, labels=volume.spec.labels)
                 used_at = seconds_of(volume.namesake.used_at) or None
                 await store.change_on_disk(store.replace, name, store.copies.complete_directory(name), spec, used_at)
-        store.history.start_new_branch(name)
+        store.history.branch_at_next_advance(name)
         await asyncio.to_thread(
             _write_metadata_of_chosen_files, store, volume, copy or VolumeMetadata(), is_copy=copy is not None
         )
@@ -95,7 +95,7 @@ async def _put_into_use(store: VolumeStore, volume: types.Volume, clock: Clock) 
         store.swarm.changed()
 
 
-def _has_all_writes(copy: VolumeMetadata | None, own: VolumeMetadata | None) -> bool:
+def _copy_has_all_local_writes(copy: VolumeMetadata | None, own: VolumeMetadata | None) -> bool:
     """Whether this node's copy (`copy`) certainly has all writes of the local volume that it replaces (`own`).
 
     False if the managers never gave the local volume a primary node, because its writes were then not recorded."""
@@ -171,7 +171,9 @@ async def rename_moved_namesakes(store: VolumeStore, clock: Clock) -> None:
             async with store.lock_for_choosing_files(name), store.lock_unused(name):
                 if store.history.read(name) == about:
                     await store.expected.discard(name)
-                    await store.change_on_disk(store.rename, name, superseded_name(store, name, clock.wall()))
+                    await store.change_on_disk(
+                        store.rename, name, unused_name_for_replaced_files(store, name, clock.wall())
+                    )
 
 
 def is_replaced_by(own: VolumeMetadata, current: VolumeMetadata) -> bool:
@@ -209,7 +211,7 @@ async def save_copy_if_newer(store: VolumeStore, volume: types.Volume, incoming:
             if exists(store.copies.complete_directory(name)):  # else an earlier attempt has moved it
                 await store.change_on_disk(
                     store.keep_as_volume,
-                    superseded_name(store, name, clock.wall()),
+                    unused_name_for_replaced_files(store, name, clock.wall()),
                     store.copies.complete_directory(name),
                 )
         except OSError as error:

@@ -116,13 +116,13 @@ class StagedFiles:
         self._settled = settled
         visit = partial(self._open_each, self._missed.union(changed), with_new=True)
         self._check_room(visit)
-        self._add_settled_or_large(visit())
+        self._add_settled_or_trackable_files(visit())
 
     def update_tracked_files(self) -> None:
         """Copies the newly changed blocks of the files whose writes are tracked (`followed`)."""
-        self._add_settled_or_large(self._open_each(self.followed))
+        self._add_settled_or_trackable_files(self._open_each(self.followed))
 
-    def _add_settled_or_large(self, found: Iterator[_Found]) -> None:
+    def _add_settled_or_trackable_files(self, found: Iterator[_Found]) -> None:
         followed = set()
         for path, handle, status in found:
             settled = self._settled.includes(status)
@@ -161,7 +161,7 @@ class StagedFiles:
 
     def build(self, target: Path) -> None:
         """Creates the directory tree `target` with hard links to the staged files, and updates the file list."""
-        self._update_file_list()
+        self._update_file_list_and_add_hard_links()
         paths = set(self._directories if self._whole else [b""])
         for path in (*self._files, *(path for path, status in self._changed.items() if status is not None)):
             parent = path if path in self._directories else split(path)[0]
@@ -177,7 +177,7 @@ class StagedFiles:
         for directory, attributes in reversed(directories.items()):
             write_attributes(directory, attributes)
 
-    def _update_file_list(self) -> None:
+    def _update_file_list_and_add_hard_links(self) -> None:
         """Updates the file list with the files that have changed.
 
         It also adds the other hard links of each captured file to the capture, or rsync would break those links."""
@@ -252,7 +252,7 @@ class StagedFiles:
             with opened(descriptor_path(handle), os.O_RDONLY) as old, opened(str(copy), os.O_RDWR | os.O_CREAT) as new:
                 if self._try_to_copy_changed_blocks(
                     old, new, status, is_new=is_new
-                ) or self._copy_whole_and_check_if_next_is_in_place(old, new, status, is_new=is_new):
+                ) or self._copy_whole_and_choose_in_place_updates(old, new, status, is_new=is_new):
                     self._updatable.add(inode)
         elif stat.S_ISLNK(status.st_mode):
             copy.symlink_to(os.readlink("", dir_fd=handle))
@@ -279,7 +279,7 @@ class StagedFiles:
             del self._blocks[min(self._blocks, key=lambda inode: self._blocks[inode].size)]
         return True
 
-    def _copy_whole_and_check_if_next_is_in_place(
+    def _copy_whole_and_choose_in_place_updates(
         self, old: int, new: int, status: os.stat_result, *, is_new: bool
     ) -> bool:
         """Copies the whole file, or updates its copy in place.

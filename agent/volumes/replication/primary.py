@@ -38,14 +38,14 @@ from agent.volumes.replication.pacing import ScanRateLimiter
 from agent.volumes.replication.reporting import (
     clear_time_and_write_counter,
     has_caught_up_with_backup,
-    may_be_last_copy,
+    mark_left_behind_and_sort_volumes,
+    may_get_no_further_update,
     needs_new_report,
-    sort_for_truncation,
 )
 from agent.volumes.replication.room import DiskSpaceReporter, VolumesToMeasure
 from agent.volumes.replication.sending import MAX_HOLD_BACK, ConnectToPeer, RoundSender
 from agent.volumes.replication.sizes import ReplacedVolumeSizes
-from agent.volumes.replication.state import NEVER, SHORT_RETRY_DELAY, ReplicationState, is_leaving
+from agent.volumes.replication.state import NEVER, SHORT_RETRY_DELAY, ReplicationState, is_in_last_step_of_leaving
 from agent.volumes.store import VolumeStore
 
 log = logging.getLogger(__name__)
@@ -99,7 +99,7 @@ class PrimaryVolumes:
             comparisons=self._comparisons,
             changed=self._changed,
         )
-        self.used, self.missing = self.store.data_volumes(), self.store.lost_volumes()  # as last reported
+        self.used, self.missing = self.store.named_data_volumes(), self.store.lost_volumes()  # as last reported
         for used in self.used:  # earlier releases wrote no markers
             if not used.by_hand:
                 self.store.expected.add(used.name)
@@ -130,7 +130,7 @@ class PrimaryVolumes:
         volume = self.store.swarm.declared(name)
         if volume is None or volume not in self.volumes_in_use_here():
             return
-        progress = self._state_of(volume)
+        progress = self._get_or_create_state(volume)
         progress.wanted_at = self.clock.monotonic()
         self.changed()
         await self._changed.wait_until(
@@ -148,7 +148,7 @@ class PrimaryVolumes:
 
         def needing_a_round() -> dict[str, ReplicationState]:
             """The replication state of this node's volumes that need another round, by name."""
-            mine = ((each, self._state_of(each)) for each in self.volumes_in_use_here())
+            mine = ((each, self._get_or_create_state(each)) for each in self.volumes_in_use_here())
             return {volume.spec.name: progress for volume, progress in mine if progress.next_round_at(volume) < NEVER}
 
         for progress in needing_a_round().values():
@@ -177,9 +177,9 @@ class PrimaryVolumes:
                     changed = self._changed.upcoming
                 mine = self.volumes_in_use_here()
                 for volume in mine:
-                    self._state_of(volume)
+                    self._get_or_create_state(volume)
                 await self._comparisons.schedule_old_file_comparisons()
-                held, used = await asyncio.to_thread(lambda: (self.volume_reports(), self.store.data_volumes()))
+                held, used = await asyncio.to_thread(lambda: (self.volume_reports(), self.store.named_data_volumes()))
                 missing, versions = await asyncio.to_thread(
                     lambda: (self.store.lost_volumes(), self.store.version_reports())
                 )
@@ -198,13 +198,13 @@ class PrimaryVolumes:
                 interval = MOVE_CHECK_INTERVAL if any(each.home.next_node_id for each in mine) else CHECK_INTERVAL
                 if not await self._changed.wait_until(changed.is_set, timers.about(interval)):
                     if not (held or used or missing or versions or self.mirror().every(types.Volume)):
-                        await self._wait_for_any_volume(changed)
+                        await self._wait_for_change_or_new_volume(changed)
                     await asyncio.to_thread(self.store.history.reload)
                 await pace.pause(max(len(used), len(held)))
 
-    async def _wait_for_any_volume(self, changed: asyncio.Event) -> None:
+    async def _wait_for_change_or_new_volume(self, changed: asyncio.Event) -> None:
         """Waits until `changed` is set or a volume appears on the disk, where the operator may have put it by hand."""
-        while not changed.is_set() and not await asyncio.to_thread(self.store.data_volumes):
+        while not changed.is_set() and not await asyncio.to_thread(self.store.named_data_volumes):
             await self._changed.wait_until(changed.is_set, timers.about(CHECK_INTERVAL))
 
     def describe(self, description: types.NodeDescription) -> None:
@@ -215,7 +215,7 @@ class PrimaryVolumes:
         description.volumes.extend(self._reported)
         description.contents.extend(contents)
         description.used_volumes.extend(self.used)
-        sort_for_truncation(description, self.mirror().every(types.Volume))
+        mark_left_behind_and_sort_volumes(description, self.mirror().every(types.Volume))
         description.missing_volumes.extend(self.missing)
         self._reported_contents = list(map(clear_time_and_write_counter, contents))
         self._room.describe(description)
@@ -233,7 +233,8 @@ class PrimaryVolumes:
         """Whether the managers need the exact time of a copy now: for a failover or move, or because it is newer than
         the last backup."""
         return any(
-            may_be_last_copy(each, volume, self.clock.wall()) or has_caught_up_with_backup(each, volume, self._reported)
+            may_get_no_further_update(each, volume, self.clock.wall())
+            or has_caught_up_with_backup(each, volume, self._reported)
             for each in held
             if each not in self._reported and (volume := self.mirror().find(types.Volume, each.volume_id))
         )
@@ -282,7 +283,7 @@ class PrimaryVolumes:
     def _can_put_into_use(self, volume: types.Volume) -> bool:
         """Whether this node has the files that the volume should use, and the volume is not leaving this node."""
         primary, name = volume.home, volume.spec.name
-        if is_leaving(volume):
+        if is_in_last_step_of_leaving(volume):
             return False
         if primary.generation == 1 or primary.filled or primary.keeps_own or volume in self.volumes_in_use_here():
             return exists(self.store.path(name))
@@ -342,7 +343,7 @@ class PrimaryVolumes:
         own = {about.volume_id: about.generation for about in self.store.metadata_of_own_volumes()} if here else {}
         return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]
 
-    def _state_of(self, volume: types.Volume) -> ReplicationState:
+    def _get_or_create_state(self, volume: types.Volume) -> ReplicationState:
         """Returns the replication state of a volume whose primary node is this one.
 
         If the volume has no state yet, this creates one and wakes `_schedule_rounds`, which starts its first round."""
@@ -364,7 +365,9 @@ class PrimaryVolumes:
             await pace.pause(len(self._progress))
             now, wake_at = self.clock.monotonic(), NEVER
             self._running = {id_: task for id_, task in self._running.items() if not task.done()}
-            sets = sorted(self._group_into_sets(now), key=lambda volumes: self._progress[volumes[0].id].began)
+            sets = sorted(
+                self._prune_state_and_group_by_copy_set(now), key=lambda volumes: self._progress[volumes[0].id].began
+            )
             room = MAX_MOVE_ROUNDS - sum(
                 volumes[0].id in self._running for volumes in filter(_is_precopy_for_move, sets)
             )
@@ -382,7 +385,7 @@ class PrimaryVolumes:
                 self._running |= {each.id: task for each in volumes}
             await self._wait_for_change(wake_at - now)
 
-    def _group_into_sets(self, now: float) -> Iterable[list[types.Volume]]:
+    def _prune_state_and_group_by_copy_set(self, now: float) -> Iterable[list[types.Volume]]:
         """Groups the volumes that need replication by copy set, so that each group shares one round.
 
         A volume is copied alone if it has no set, is leaving this node, or has delayed its set for too long. The state
@@ -398,7 +401,7 @@ class PrimaryVolumes:
             if not copy_target_ids(volume) or volume.home.conflict:
                 progress.problem, progress.reached, progress.baselines = "", frozenset(), {}
                 continue
-            is_alone = is_leaving(volume) or now >= progress.holds_back_since + MAX_HOLD_BACK
+            is_alone = is_in_last_step_of_leaving(volume) or now >= progress.holds_back_since + MAX_HOLD_BACK
             key = (volume.copy_set, "") if volume.copy_set and not is_alone else ("", volume.id)
             sets.setdefault(key, []).append(volume)
         return sets.values()
@@ -406,12 +409,23 @@ class PrimaryVolumes:
     def _next_round_at(self, volumes: Sequence[types.Volume], now: float) -> float:
         """The monotonic time at which the next round for this group of volumes is due."""
         due = min(self._progress[each.id].next_round_at(each) for each in volumes)
-        due = min([due, *(self._comparisons.next_round_due_at(each) for each in volumes if not is_leaving(each))])
-        if due <= now and any(is_leaving(each) and self._has_stopping_tasks(each) for each in volumes):
+        due = min(
+            [
+                due,
+                *(
+                    self._comparisons.next_round_due_at(each)
+                    for each in volumes
+                    if not is_in_last_step_of_leaving(each)
+                ),
+            ]
+        )
+        if due <= now and any(
+            is_in_last_step_of_leaving(each) and self._is_used_only_by_tasks(each) for each in volumes
+        ):
             return now + SHORT_RETRY_DELAY
         return max(due, *(self._progress[each.id].backoff_ends_at(each) for each in volumes))
 
-    def _has_stopping_tasks(self, volume: types.Volume) -> bool:
+    def _is_used_only_by_tasks(self, volume: types.Volume) -> bool:
         """Whether a volume that is leaving this node is still used by tasks, and by no standalone container.
 
         Those tasks are stopping, but may have a long grace period."""
@@ -421,4 +435,4 @@ class PrimaryVolumes:
 
 def _is_precopy_for_move(volumes: Sequence[types.Volume]) -> bool:
     """Whether all these volumes are copied only to prepare a move, and their tasks have not been stopped for it yet."""
-    return all(each.home.next_node_id and not each.copies and not is_leaving(each) for each in volumes)
+    return all(each.home.next_node_id and not each.copies and not is_in_last_step_of_leaving(each) for each in volumes)

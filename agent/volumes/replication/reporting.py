@@ -24,7 +24,7 @@ def clear_time_and_write_counter(report: types.Contents) -> types.Contents:
     return report
 
 
-def sort_for_truncation(description: types.NodeDescription, declared: Iterable[types.Volume]) -> None:
+def mark_left_behind_and_sort_volumes(description: types.NodeDescription, declared: Iterable[types.Volume]) -> None:
     """Sorts the description's lists of volumes by importance, because they are truncated if the description is too large.
 
     Moving volumes come first, and old files that were replaced come last. It also sets `left_behind` on the volumes
@@ -52,7 +52,7 @@ def needs_new_report(reported: Sequence[types.HeldVolume], held: Sequence[types.
     return list(map(_without_times, reported)) != list(map(_without_times, held))
 
 
-def may_be_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
+def may_get_no_further_update(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
     """Whether this node's copy may get no further update: the volume is leaving its primary node, or the next copy is
     overdue.
 

@@ -29,7 +29,7 @@ from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
 from swarm.v1.copies_pb2 import ComparisonRecord, CopyTransfer
 
 from agent.volumes.blocks.patches import BlockPatches, PatchBaseline
-from agent.volumes.file_lists import largest_files, write_list
+from agent.volumes.file_lists import largest_files_without_hard_links, write_list
 from agent.volumes.listing import SettledFiles
 from agent.volumes.replication.capture import (
     LIMITS,
@@ -91,10 +91,10 @@ async def copy_round(
         else:
             if scratch is not None and not changing:
                 await round_steps.track_large_files()
-            await round_steps.send_while_running(until_exact=scratch is not None and not changing)
+            await round_steps.send_while_containers_run(until_exact=scratch is not None and not changing)
             ahead = frozenset(passes.remaining_targets())
             if scratch is not None and not changing:
-                await round_steps.send_from_capture(scratch)
+                await round_steps.try_to_send_from_capture(scratch)
             if passes.remaining_targets():
                 await round_steps.send_while_frozen()
     finally:
@@ -127,21 +127,21 @@ class _RoundSteps:
     async def send_unused_volume(self) -> None:
         """Sends a volume that nothing uses. Nothing writes meanwhile, so one pass is enough, however long it takes."""
         async with self.quiesce():
-            await self._sync_and_list_files()
+            await self._sync_disk_and_write_file_list()
             self.at = self.clock.wall()
             await self.passes.send(self._start_message_of_last_pass(), self.source)
 
     async def track_large_files(self) -> None:
         """Starts or continues to track the changed blocks of the volume's largest files, so that rsync need not read
         them."""
-        paths = await largest_files(self.source, self.limits.large_bytes, self.limits.max_followed)
+        paths = await largest_files_without_hard_links(self.source, self.limits.large_bytes, self.limits.max_followed)
         try:
             await run_shielded(asyncio.to_thread(self.baseline.track_files, self.source, paths))
         except OSError as error:
             raise InternalError(f"the volume {self.start.volume} cannot be copied: {error}") from error
         self.passes.base, self.passes.patched = self.baseline.moment, self.baseline.recently_patched_files()
 
-    async def send_while_running(self, *, until_exact: bool = False) -> None:
+    async def send_while_containers_run(self, *, until_exact: bool = False) -> None:
         """Repeats rsync passes while the containers run, until little is left to send.
 
         With `until_exact`, it also stops after a pass in which rsync copied every file. A partial pass can then send
@@ -151,7 +151,7 @@ class _RoundSteps:
         start.ClearField("contents_at")
         for _ in range(MAX_PASSES):
             began = self.clock.monotonic()
-            synced = await self._sync_and_list_files()
+            synced = await self._sync_disk_and_write_file_list()
             await self.passes.send(start, self.source, changing=True)
             self.expected = self.clock.monotonic() - synced
             self.took, before = self.clock.monotonic() - began, self.took
@@ -159,7 +159,7 @@ class _RoundSteps:
             if (until_exact and is_exact) or self.took <= self.limits.short_pass or self.took > before / 2:
                 break
 
-    async def send_from_capture(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
+    async def try_to_send_from_capture(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
         """Completes the copies: it saves the last changes locally while the containers are briefly frozen, and then sends
         them.
 
@@ -190,7 +190,7 @@ class _RoundSteps:
                     passes.problems.pop(id_),
                 )
         if passes.remaining_targets():
-            await self.send_while_running()
+            await self.send_while_containers_run()
 
     async def _capture_and_send(self, directory: Path, unsent: Sequence[bytes]) -> None:
         passes = self.passes
@@ -232,7 +232,7 @@ class _RoundSteps:
                     "give it a faster disk, or split it into several volumes"
                 ) from error
             passes.start_reading()
-            await passes.wait_until_read(limit, spent=self.clock.monotonic() - began)
+            await passes.wait_until_read_or_cancel(limit, spent=self.clock.monotonic() - began)
         passes.confirm_files_valid()
         await passes.finish()
 
@@ -243,7 +243,7 @@ class _RoundSteps:
             yield
         self.froze += self.clock.monotonic() - began
 
-    async def _sync_and_list_files(self) -> float:
+    async def _sync_disk_and_write_file_list(self) -> float:
         """Syncs the disk, and lists the volume's files. Returns the monotonic time at which the sync ended."""
         self.settled = await sync_running_writes(self.source, self.clock, self.limits)
         synced = self.clock.monotonic()
@@ -325,7 +325,7 @@ class _ParallelPasses:
         for _, steps in self._running.values():
             steps.valid.set()
 
-    async def wait_until_read(self, timeout: float, spent: float) -> None:
+    async def wait_until_read_or_cancel(self, timeout: float, spent: float) -> None:
         """Waits until all passes have read the files. The limit is `timeout` seconds, of which `spent` have passed.
 
         A pass that exceeds the limit is cancelled, and a problem is recorded for its target."""

@@ -27,8 +27,8 @@ from agent.session.mirror import Mirror
 from agent.volumes.copies import VolumeMetadata, copy_target_ids
 from agent.volumes.replication.comparison.schedule import ComparisonScheduler
 from agent.volumes.replication.freezing import Freezer
-from agent.volumes.replication.snapshots import next_copy_metadata
-from agent.volumes.replication.state import NEVER, ReplicationState, is_leaving
+from agent.volumes.replication.snapshots import advance_version_for_copy
+from agent.volumes.replication.state import NEVER, ReplicationState, is_in_last_step_of_leaving
 from agent.volumes.store import VolumeStore
 
 if TYPE_CHECKING:  # most hosts send no copies
@@ -75,7 +75,7 @@ class RoundSender:
             each.spec.name: self._prepare_volume_for_round(each, progress, set_round, receivers)
             for each, progress in volumes
         }
-        made = CopySetRound(set_round, members, self._freezer_for, self.clock, MAX_HOLD_BACK)
+        made = CopySetRound(set_round, members, self._freeze_function_for, self.clock, MAX_HOLD_BACK)
         await made.run()
         for volume, progress in volumes:
             name, before = volume.spec.name, progress.problem
@@ -111,7 +111,11 @@ class RoundSender:
 
         def is_next_round_urgent() -> bool:
             current = self.mirror().find(types.Volume, volume.id) or volume
-            return is_leaving(volume) or is_leaving(current) or progress.began < progress.stopped_at
+            return (
+                is_in_last_step_of_leaving(volume)
+                or is_in_last_step_of_leaving(current)
+                or progress.began < progress.stopped_at
+            )
 
         if not is_next_round_urgent():
             async with asyncio.TaskGroup() as group:
@@ -120,7 +124,7 @@ class RoundSender:
                 await self.changed.wait_until(lambda: judging.done() or is_next_round_urgent())
                 judging.cancel()
 
-    def _freezer_for(self, names: Collection[str]) -> Quiesce:
+    def _freeze_function_for(self, names: Collection[str]) -> Quiesce:
         """Returns a function whose context freezes all containers that use one of these volumes."""
         return lambda: self.freezer.frozen(lambda: sorted({user for name in names for user in self.store.users(name)}))
 
@@ -134,7 +138,11 @@ class RoundSender:
         from agent.volumes.replication.transfer import CopyTarget
 
         primary, peers = volume.home, self.mirror().peers
-        paces = {} if is_leaving(volume) else {primary.next_node_id: partial(self._throttle_move, volume, progress)}
+        paces = (
+            {}
+            if is_in_last_step_of_leaving(volume)
+            else {primary.next_node_id: partial(self._count_and_throttle_move_bytes, volume, progress)}
+        )
         targets = {
             id_: CopyTarget(
                 _describe_receiver(self.host_name(), peers[id_]),
@@ -156,7 +164,7 @@ class RoundSender:
         * Another receiver does answer, so this node's own network works. Further waiting would delay stopped tasks, or
           the other receivers of the round (`others`)."""
         current, peers = self.mirror().find(types.Volume, volume.id) or volume, self.mirror().peers
-        is_move_over = is_leaving(volume) and current.home.leaving_since != volume.home.leaving_since
+        is_move_over = is_in_last_step_of_leaving(volume) and current.home.leaving_since != volume.home.leaving_since
         if is_move_over or peer.node_id not in copy_target_ids(current):
             return "" if await self.answers(peer) else "does not answer"
         for other in [peers[id_] for id_ in {*others, *_receiver_ids(current)} - {peer.node_id} if id_ in peers]:
@@ -180,7 +188,7 @@ class RoundSender:
 
         name, primary, commands = volume.spec.name, volume.home, volume.spec.copies
         progress.moved = 0
-        if is_leaving(volume):
+        if is_in_last_step_of_leaving(volume):
             # The managers may end the move before this round returns, and that drops its comparison.
             is_compared = self.comparisons.is_destination_verified(volume)
             async with self.store.lock_unused(name) as source:
@@ -224,7 +232,7 @@ class RoundSender:
         progress.reached = frozenset(targets) - frozenset(made.problems)
         problem = "; ".join(str(problem) for problem in made.problems.values())
         if problem != progress.problem and any(isinstance(each, Conflict) for each in made.problems.values()):
-            self.store.history.start_new_branch(
+            self.store.history.branch_at_next_advance(
                 name
             )  # or further rounds would carry the position past that of the better copy
         is_unknown_there = bool(problem) and all(isinstance(each, PermissionDenied) for each in made.problems.values())
@@ -236,25 +244,25 @@ class RoundSender:
             )
         progress.froze = made.froze
         progress.sent_ahead_to = ""
-        if primary.next_node_id in made.ahead and not is_leaving(volume):
+        if primary.next_node_id in made.ahead and not is_in_last_step_of_leaving(volume):
             # A move needs neither the other copies nor a frozen pass, which a busy database may never complete.
             progress.sent_ahead_to, progress.problem, progress.reached = primary.next_node_id, "", frozenset(targets)
-        if is_leaving(volume) and not (problem or progress.problem):
+        if is_in_last_step_of_leaving(volume) and not (problem or progress.problem):
             progress.settled.CopyFrom(primary.leaving_since)
 
     async def _next_copy_metadata(self, volume: types.Volume) -> VolumeMetadata:
         """The metadata for the copies of the next round. Raises OSError."""
-        label = await next_copy_metadata(self.store, volume.spec.name, self.freezer)
+        label = await advance_version_for_copy(self.store, volume.spec.name, self.freezer)
         label.generation = volume.home.generation
         return label
 
-    async def _throttle_move(self, volume: types.Volume, progress: ReplicationState, size: int) -> None:
+    async def _count_and_throttle_move_bytes(self, volume: types.Volume, progress: ReplicationState, size: int) -> None:
         """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was cancelled."""
         current = self.mirror().find(types.Volume, volume.id)
         if current is None or volume.home.next_node_id not in copy_target_ids(current):
             raise FailedPrecondition("the move was cancelled")
         progress.moved += size
-        if current.home.rate and not is_leaving(current):
+        if current.home.rate and not is_in_last_step_of_leaving(current):
             await asyncio.sleep(size / current.home.rate)
 
 
@@ -262,7 +270,11 @@ def _receiver_ids(volume: types.Volume) -> Sequence[str]:
     """The ids of the nodes that get the volume's next round.
 
     In the last step of a move, that is only the destination, so that the stopped tasks do not wait for other copies."""
-    return [volume.home.next_node_id] if is_leaving(volume) and volume.home.next_node_id else copy_target_ids(volume)
+    return (
+        [volume.home.next_node_id]
+        if is_in_last_step_of_leaving(volume) and volume.home.next_node_id
+        else copy_target_ids(volume)
+    )
 
 
 def _describe_receiver(sender: str, peer: dispatcher.NodePeer) -> str:

@@ -60,7 +60,7 @@ class NodeCopiesService(NodeCopiesServicer):
         for name in request.volumes:
             check_sender(
                 self.volumes(),
-                self.copies.copy_waiting_for_set(name, request.set_round),
+                self.copies.metadata_of_waiting_copy(name, request.set_round),
                 current_peer().name,
                 self.node_id,
             )
@@ -71,17 +71,17 @@ class NodeCopiesService(NodeCopiesServicer):
         return CompleteCopiesResponse()
 
     async def Checksum(self, request: ChecksumRequest, context: Any) -> ChecksumResponse:
-        return await self._authorize_comparison(request).checksums(request)
+        return await self._check_sender_and_get_responder(request).checksums(request)
 
     async def UpdateComparison(self, request: UpdateComparisonRequest, context: Any) -> ComparisonRecord:
-        compared = self._authorize_comparison(request)
+        compared = self._check_sender_and_get_responder(request)
         try:
             return await run_shielded(compared.update(request))
         finally:
             if request.send_again or not request.record.HasField("position"):  # mere progress waits for the next report
                 self.arrived()
 
-    def _authorize_comparison(self, request: ChecksumRequest | UpdateComparisonRequest) -> ChecksumResponder:
+    def _check_sender_and_get_responder(self, request: ChecksumRequest | UpdateComparisonRequest) -> ChecksumResponder:
         start = CopyTransfer.Start(volume=request.volume, generation=request.generation)
         check_sender(self.volumes(), start, current_peer().name, self.node_id)
         if self.compared is None:

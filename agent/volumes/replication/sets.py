@@ -66,10 +66,10 @@ class CopySetRound:
         """Copies all volumes of the set. Afterwards each member has a result."""
         if not self.id:
             (name,) = self.members
-            await self._copy_volume(name, partial(self._timed_freeze, {name}))
+            await self._copy_volume_and_store_result(name, partial(self._timed_freeze, {name}))
             return
         tasks = {
-            name: asyncio.create_task(self._copy_volume(name, partial(self._join_shared_freeze, name)))
+            name: asyncio.create_task(self._copy_volume_and_store_result(name, partial(self._join_shared_freeze, name)))
             for name in self.members
         }
         for task in tasks.values():
@@ -85,7 +85,7 @@ class CopySetRound:
             await cancel_and_wait(*tasks.values())
         nodes = {id_: target for member in self.members.values() for id_, target in member.targets.items()}
         # A failover takes the newest copy of each volume. So no node with a part of the set may be ahead of one with more.
-        for node_id in sorted(nodes, key=lambda id_: -len(self._volumes_sent_to(id_))):
+        for node_id in sorted(nodes, key=lambda id_: -len(self._volumes_destined_for(id_))):
             await self._complete_copies_on(node_id, nodes[node_id])
 
     @asynccontextmanager
@@ -97,7 +97,7 @@ class CopySetRound:
             finally:
                 self.froze += self.clock.monotonic() - began
 
-    async def _copy_volume(self, name: str, freeze: Quiesce) -> None:
+    async def _copy_volume_and_store_result(self, name: str, freeze: Quiesce) -> None:
         try:
             self.results[name] = await self.members[name].copy(freeze)
         except (SwarmError, OSError) as error:
@@ -139,14 +139,14 @@ class CopySetRound:
                 await self._changed.wait_until(lambda: self._read == self._ready)
             self._thawed.set()
 
-    def _volumes_sent_to(self, node_id: str) -> list[str]:
+    def _volumes_destined_for(self, node_id: str) -> list[str]:
         return [name for name, member in self.members.items() if node_id in member.targets]
 
     async def _complete_copies_on(self, node_id: str, target: CopyTarget) -> None:
         """Tells the node to switch to its new copies, if all of them have arrived.
 
         If a copy is missing or the call fails, it records a problem for each volume whose copy did arrive."""
-        names = self._volumes_sent_to(node_id)
+        names = self._volumes_destined_for(node_id)
         arrived = {
             name: made
             for name in names

@@ -45,7 +45,7 @@ async def snapshots(
         yield paths
 
 
-async def next_copy_metadata(store: VolumeStore, name: str, freezer: Freezer) -> VolumeMetadata:
+async def advance_version_for_copy(store: VolumeStore, name: str, freezer: Freezer) -> VolumeMetadata:
     """Returns the metadata, with the version, for a copy or backup that begins now. Raises OSError, SwarmError.
 
     A version identifies the writes that the files contain. So this also advances the volume's stored version if a container
@@ -56,6 +56,6 @@ async def next_copy_metadata(store: VolumeStore, name: str, freezer: Freezer) ->
         in_use |= store.has_provided_volumes_to(user) or (
             state is not None and state.phase is not ContainerPhase.EXITED
         )
-    label = await asyncio.to_thread(store.history.version_for_copy, name, in_use=in_use)
+    label = await asyncio.to_thread(store.history.prepare_version_for_copy, name, in_use=in_use)
     store.swarm.changed()
     return label

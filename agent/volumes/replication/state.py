@@ -27,7 +27,7 @@ SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused becau
 NEVER = float("inf")
 
 
-def is_leaving(volume: types.Volume) -> bool:
+def is_in_last_step_of_leaving(volume: types.Volume) -> bool:
     """Whether the volume is in the last step of a move or failover to another node.
 
     In this step its tasks stop, and then one more round copies their last writes."""
@@ -59,14 +59,14 @@ class ReplicationState:
         """The monotonic time at which the volume's next round of replication is due. NEVER if it needs none, -NEVER if
         it is due now."""
         targets = frozenset(copy_target_ids(volume))
-        is_settled = is_leaving(volume) and volume.home.leaving_since == self.settled
+        is_settled = is_in_last_step_of_leaving(volume) and volume.home.leaving_since == self.settled
         if not targets or is_settled or volume.home.conflict:
             return NEVER
         if self.began < self.stopped_at:
             return -NEVER
         if self.too_early or self.problem:
             return self.backoff_ends_at(volume)
-        if is_leaving(volume) or not targets <= self.reached or self.began < self.wanted_at:
+        if is_in_last_step_of_leaving(volume) or not targets <= self.reached or self.began < self.wanted_at:
             return -NEVER
         return self.began + max([seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, *self.cycles[-1:]])
 

@@ -97,7 +97,7 @@ async def send(
     try:
         async with (
             target.connect(patient=True) as channel,
-            _watch_call(NodeCopiesStub(channel).Receive(), target) as call,
+            _watch_call_for_stalls(NodeCopiesStub(channel).Receive(), target) as call,
         ):
             try:
                 response = await _begin_pass(call, start, target.name)
@@ -138,21 +138,21 @@ class _WatchedCall:
 
     async def read(self) -> Any:
         response = await self._call.read()
-        self._extend_deadline()
+        self._count_message_and_extend_deadline()
         return response
 
     async def write(self, message: CopyTransfer) -> None:
         await self._call.write(message)
-        self._extend_deadline()
+        self._count_message_and_extend_deadline()
 
-    def _extend_deadline(self) -> None:
+    def _count_message_and_extend_deadline(self) -> None:
         self.messages += 1
         if self._deadline is not None and not self._deadline.expired():
             self._deadline.reschedule(asyncio.get_running_loop().time() + self._timeout)
 
 
 @contextlib.asynccontextmanager
-async def _watch_call(call: Any, target: CopyTarget) -> AsyncIterator[_WatchedCall]:
+async def _watch_call_for_stalls(call: Any, target: CopyTarget) -> AsyncIterator[_WatchedCall]:
     """Watches a gRPC call for stalls, and cancels it when the block ends.
 
     Raises Unavailable if no message passes for a while, and `target.why_not_wait` gives a reason to abort."""
@@ -193,10 +193,10 @@ async def _begin_pass(call: _WatchedCall, start: CopyTransfer.Start, peer: str) 
             "check that it is reachable, and see the log of swarmd there"
         ) from error
     except grpc.aio.AioRpcError as error:
-        raise _error_of_peer(error, peer) from error
+        raise _convert_peer_error(error, peer) from error
 
 
-def _error_of_peer(error: grpc.aio.AioRpcError, peer: str) -> SwarmError:
+def _convert_peer_error(error: grpc.aio.AioRpcError, peer: str) -> SwarmError:
     """Converts the peer's gRPC error, and adds the peer's name if the error concerns its programs or files.
 
     Users read the error in the status of this node, and must see which node it is about."""
@@ -210,7 +210,7 @@ async def _run_sending_rsync(
     call: _WatchedCall, start: CopyTransfer.Start, source: Path, target: CopyTarget, steps: PassState, *, changing: bool
 ) -> int:
     async with rsync.sender(source, partial=steps.partial, left_out=steps.left_out) as end:
-        responses = asyncio.create_task(_forward_responses(call, end, target.name))
+        responses = asyncio.create_task(_forward_responses_to_rsync(call, end, target.name))
         sending = asyncio.create_task(_forward_to_peer(end, call, steps, target.pace if changing else None))
         try:
             await asyncio.wait([responses, sending], return_when=asyncio.FIRST_COMPLETED)
@@ -225,7 +225,7 @@ async def _run_sending_rsync(
                 )
             except SwarmError:
                 steps.read.set()
-                await _raise_peers_error(call, responses)
+                await _raise_if_peer_failed(call, responses)
                 raise
             steps.read.set()
             await steps.valid.wait()
@@ -238,7 +238,7 @@ async def _run_sending_rsync(
             await cancel_and_wait(responses, sending)
 
 
-async def _raise_peers_error(call: _WatchedCall, responses: asyncio.Task[None]) -> None:
+async def _raise_if_peer_failed(call: _WatchedCall, responses: asyncio.Task[None]) -> None:
     """Raises the other node's error, if that is why this node's rsync has failed. Otherwise it returns."""
     with contextlib.suppress(Unavailable, TimeoutError):
         async with asyncio.timeout(START_TIMEOUT):
@@ -296,7 +296,7 @@ def _decompress_message(message: CopyTransfer) -> bytes:
         raise InvalidArgument(f"data was damaged in transfer, so the copy was not updated: {error}") from error
 
 
-async def _forward_responses(call: _WatchedCall, end: rsync.RsyncProcess, peer: str) -> None:
+async def _forward_responses_to_rsync(call: _WatchedCall, end: rsync.RsyncProcess, peer: str) -> None:
     """Passes the peer's bytes on to rsync until the call is closed. Raises the peer's error."""
     try:
         while (response := await call.read()) is not grpc.aio.EOF:
@@ -305,7 +305,7 @@ async def _forward_responses(call: _WatchedCall, end: rsync.RsyncProcess, peer: 
             else:
                 await end.write(response.data)
     except grpc.aio.AioRpcError as error:
-        raise _error_of_peer(error, peer) from error
+        raise _convert_peer_error(error, peer) from error
     finally:
         end.close()
 
@@ -433,7 +433,7 @@ class _RsyncFeeder:
                 if request.end:
                     self._end.close()
                     return True
-                await self._check_free_space()
+                await self._measure_room_or_kill_rsync()
                 try:
                     await self._end.write(_decompress_message(request))
                 except InvalidArgument as error:
@@ -450,10 +450,10 @@ class _RsyncFeeder:
         A check for each message is not enough, because rsync also writes when it copies blocks from a file's old version."""
         shortest, longest = SPACE_CHECK_INTERVALS
         while self.problem is None:
-            room = await self._check_free_space()
+            room = await self._measure_room_or_kill_rsync()
             await asyncio.sleep(min(max(room / FASTEST_DISK, shortest), longest))
 
-    async def _check_free_space(self) -> float:
+    async def _measure_room_or_kill_rsync(self) -> float:
         """Returns how many more bytes rsync may write. If the disk is full, it kills rsync and returns 0."""
         async with self._checking:
             try:

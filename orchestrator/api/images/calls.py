@@ -18,8 +18,8 @@ from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import run_scan_in_thread_if_large
-from orchestrator.core.teams.builds import allowed_build_nodes, image_rights_of_caller
-from orchestrator.core.teams.sources import check_published_image_names
+from orchestrator.core.teams.builds import allowed_or_all_build_nodes, image_rights_of_caller
+from orchestrator.core.teams.sources import check_image_names_of_teamless_push
 from orchestrator.core.teams.visibility import visible_snapshot
 
 _IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
@@ -33,8 +33,8 @@ class ImageCalls(Calls):
         self, request: messages.PublishImageRequest, context: Context
     ) -> messages.PublishImageResponse:
         snapshot = self.store.snapshot()
-        names = publishing.publishable_names(snapshot, request.names)
-        check_published_image_names(snapshot, current_peer(), names)
+        names = publishing.validate_and_normalize_names(snapshot, request.names)
+        check_image_names_of_teamless_push(snapshot, current_peer(), names)
         if not 0 < len(request.sources) <= publishing.MAX_VARIANTS:
             raise InvalidArgument(f"sources: name 1 to {publishing.MAX_VARIANTS} images, one for each platform")
         if not _INPUTS.fullmatch(request.build_inputs):
@@ -101,7 +101,7 @@ class ImageCalls(Calls):
     async def ListImageHosts(self, request: ListImageHostsRequest, context: Context) -> ListImageHostsResponse:
         caller = current_peer()
         return await run_scan_in_thread_if_large(
-            await self._read(), lambda state: image_hosts(allowed_build_nodes(state, caller), request)
+            await self._read(), lambda state: image_hosts(allowed_or_all_build_nodes(state, caller), request)
         )
 
 
@@ -116,7 +116,7 @@ def _listed(snapshot: Snapshot, image: types_pb2.Image) -> messages.PublishedIma
         nodes = (snapshot.nodes.get(holder.node_id) for holder in variant.holders if holder.confirmed)
         down = sorted(node_name(node) for node in nodes if node and node.status.state != types_pb2.NODE_STATE_READY)
         listed.variants.add(image_id=variant.image_id, holders=holders, down_holders=down)
-    for service in catalog.services_of(snapshot, image):
+    for service in catalog.services_with_revision_using(snapshot, image):
         (listed.services if catalog.service_uses_image(snapshot, service, image) else listed.rollback_services).append(
             service.spec.name
         )

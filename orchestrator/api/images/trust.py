@@ -75,7 +75,7 @@ class TrustCalls(Calls):
         if not trust.has_trust_rules(snapshot) or self.store.written_by(request_id) is not None:
             return []
         return await self._admit_images(
-            trust.images_added_by(snapshot, await run_scan_in_thread_if_large(snapshot, decide, about=about))
+            trust.images_added_by_changes(snapshot, await run_scan_in_thread_if_large(snapshot, decide, about=about))
         )
 
     async def verify_needed_images(self) -> None:

@@ -14,7 +14,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.failover import copy_for_failover
 from orchestrator.core.volumes.members import quorum_writing_to, why_quorum_needs_volume
-from orchestrator.core.volumes.node_data import NodeData, data_of_node, describe_data
+from orchestrator.core.volumes.node_data import NodeData, data_lost_with_node, describe_data
 
 _WAYS = "`swarmctl status` names the ways out"
 _TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
@@ -22,7 +22,7 @@ _TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
 
 def removal_warnings(snapshot: Snapshot, node: Node) -> Iterator[str]:
     """A sentence for each volume or directory that services need, one for each kind of the others, and one for each image."""
-    name, found = node_name(node), data_of_node(snapshot, node)
+    name, found = node_name(node), data_lost_with_node(snapshot, node)
     for image, digest in images_losing_last_copy_without(snapshot, {node.id}):
         yield f'image {image}@{digest[7:19]} was kept only on node "{name}"; build or push it again if it is still needed'
     yield from (_outlook(snapshot, each) for each in found if each.services)
@@ -37,7 +37,7 @@ def removal_warnings(snapshot: Snapshot, node: Node) -> Iterator[str]:
 
 def only_here(snapshot: Snapshot, node: Node) -> str:
     """Names all that exists only on the node. Empty if there is nothing."""
-    data = describe_data([each for each in data_of_node(snapshot, node) if not each.is_elsewhere])
+    data = describe_data([each for each in data_lost_with_node(snapshot, node) if not each.is_elsewhere])
     images = sorted({name for name, _ in images_losing_last_copy_without(snapshot, {node.id})})
     if not images:
         return data

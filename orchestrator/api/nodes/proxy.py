@@ -29,7 +29,7 @@ from orchestrator.core.images import catalog
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.builds import allowed_build_nodes, check_and_limit_request
+from orchestrator.core.teams.builds import allowed_or_all_build_nodes, check_and_limit_build_host_request
 from orchestrator.core.teams.sources import check_and_limit_git_build_request
 
 log = logging.getLogger(__name__)
@@ -44,7 +44,7 @@ def chosen_node(snapshot: Snapshot, reference: str, service: str, caller: Peer) 
     if reference:
         return find_node(snapshot, reference)
     if service == _IMAGES:
-        return build_host(allowed_build_nodes(snapshot, caller))
+        return build_host(allowed_or_all_build_nodes(snapshot, caller))
     names = some_of(sorted(map(node_name, snapshot.nodes)))
     raise InvalidArgument(f"containers belong to one host, and this one is no node; choose with --node: {names}")
 
@@ -92,7 +92,7 @@ class NodeCalls(grpc.GenericRpcHandler):
             if caller.followed_stack and called == _IMAGES + "Solve":
                 first = check_and_limit_git_build_request(self._snapshot(), caller, first)
             if is_team_member(caller):
-                first = check_and_limit_request(
+                first = check_and_limit_build_host_request(
                     self._snapshot(), caller.deploys, node, called.removeprefix(_IMAGES), first
                 )
             log.info("%s: %s on node %s", current_peer().name, target, node_name(node))

@@ -16,11 +16,11 @@ from orchestrator.api.restores.starting import start_warnings
 from orchestrator.api.restores.trial import try_restore
 from orchestrator.api.stacks.calls import StackCalls
 from orchestrator.core.images.trust import images_added_by_specs
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Snapshot, copy_of
 from orchestrator.core.store.threads import run_scan_in_thread_if_large
-from orchestrator.core.teams.admission import owning_team
+from orchestrator.core.teams.admission import require_owning_team
 from orchestrator.core.volumes.usage import service_names_by_volume
 from orchestrator.features.delivery.releases.history import changes_to_save_stack
 from orchestrator.features.delivery.releases.options import ReleaseOptions
@@ -37,12 +37,12 @@ class RestoreCalls(StackCalls):
         restore.MergeFrom(StackRestore(team=self._acting_team(name), actor=current_call().actor))
         if is_team_member(current_peer()):  # the plan may have more volumes than the request
             for each in restore.volumes:
-                owning_team(snapshot, {restore.team}, "volume", each.name)
+                require_owning_team(snapshot, {restore.team}, "volume", each.name)
                 for user in service_names_by_volume(snapshot).get(each.name, ()):
-                    owning_team(snapshot, {restore.team}, "service", user)
+                    require_owning_team(snapshot, {restore.team}, "service", user)
 
         def begin(newest: Snapshot) -> list[Change]:
-            stack = copy_of(stack_named(newest, name))
+            stack = copy_of(stored_stack_or_empty(newest, name))
             stack.restore.CopyFrom(restore)
             return changes_to_save_stack(newest, name, stack, self.ids)
 
@@ -66,4 +66,4 @@ class RestoreCalls(StackCalls):
         return made.release.contents.services
 
     def _try(self, snapshot: Snapshot, name: str) -> None:
-        try_restore(snapshot, stack_named(snapshot, name), self.clock.wall(), self.ids)
+        try_restore(snapshot, stored_stack_or_empty(snapshot, name), self.clock.wall(), self.ids)

@@ -12,14 +12,14 @@ from swarm.v1.control_pb2 import Backup, RestoreStackRequest
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_ADOPTED, Release, StackRestore
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, BackupSet, Node, Volume
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.queries.restores import is_half_restored
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.backups.sets import stack_volumes_with_backups
+from orchestrator.core.volumes.backups.sets import stack_volumes_with_backup_target
 from orchestrator.core.volumes.contents import node_yet_to_report_volumes
 from orchestrator.core.volumes.copies import (
     can_receive_volume,
@@ -27,7 +27,7 @@ from orchestrator.core.volumes.copies import (
     rank_copy_nodes,
     requirements_of_services_using,
 )
-from orchestrator.core.volumes.members import MemberSlot, cluster_member_writing_to, volumes_by_quorum
+from orchestrator.core.volumes.members import MemberSlot, cluster_member_writing_to, written_volume_names_by_quorum
 from orchestrator.core.volumes.primary_nodes import (
     commands_to_allow_node_for_volume,
     complete_copies_of,
@@ -54,10 +54,10 @@ def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackResto
         raise FailedPrecondition(
             f'node "{node_name(node)}" has not reported since the swarm was restored; repeat in a minute'
         )
-    own = {each.spec.name for each in stack_volumes_with_backups(snapshot, name)}
+    own = {each.spec.name for each in stack_volumes_with_backup_target(snapshot, name)}
     if not chosen or not own.issuperset(chosen) or not all(backup.id for backup in chosen.values()):
         raise InvalidArgument(f"volumes: name a backup for some of {some_of(sorted(own)) or 'none'}")
-    is_mixed = is_half_restored(snapshot, stack_named(snapshot, name))
+    is_mixed = is_half_restored(snapshot, stored_stack_or_empty(snapshot, name))
     restore = StackRestore(stage=StackRestore.STAGE_REPLACING if is_mixed else StackRestore.STAGE_FETCHING)
     others = [
         stored_volume_or_placeholder(snapshot, each) for each in _used_volumes(snapshot, name) if each not in chosen
@@ -164,7 +164,7 @@ def _first_fit(snapshot: Snapshot, nodes: Sequence[Node], volumes: Sequence[Volu
 
 
 def _split_quorums(snapshot: Snapshot, chosen: Mapping[str, Backup]) -> Iterator[str]:
-    for quorum, names in volumes_by_quorum(snapshot).items():
+    for quorum, names in written_volume_names_by_quorum(snapshot).items():
         own = {name: backup for name, backup in chosen.items() if name in names}
         without = [name for name in names - own.keys() if nodes_with_current_files(snapshot, name)]
         if own and (without or not is_one_moment(own)):

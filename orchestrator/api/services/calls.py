@@ -53,8 +53,8 @@ from orchestrator.core.services.closed_paths import describe_closed_paths
 from orchestrator.core.services.declarations.labels import check_boolean_labels
 from orchestrator.core.services.edits import forget_failed_edit_if_rolled_back, record_failed_command
 from orchestrator.core.services.gate import AdmittedChanges
-from orchestrator.core.services.replica_checks import check_replica_volumes, snapshot_with_specs
-from orchestrator.core.services.routes import check_route_secrets, check_routes, remove_routes_from_stack_siblings
+from orchestrator.core.services.replica_checks import check_replica_volumes, snapshot_for_replica_volume_check
+from orchestrator.core.services.routes import check_route_secrets, check_routes, plan_route_removal_from_stack_siblings
 from orchestrator.core.services.update_defaults import effective_update_config, gets_default_order_and_failure_action
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.threads import run_scan_in_thread_if_large
@@ -81,7 +81,7 @@ def _check_login(request: SpecRequest) -> None:
 def _released(snapshot: Snapshot, request: SpecRequest) -> Snapshot:
     """The state in which the routes that the request takes are free."""
     return (
-        snapshot.with_changes(remove_routes_from_stack_siblings(snapshot, request.spec))
+        snapshot.with_changes(plan_route_removal_from_stack_siblings(snapshot, request.spec))
         if request.take_routes
         else snapshot
     )
@@ -105,7 +105,7 @@ class ServiceCalls(TrustCalls):
                 await self._pin(request.routed, self.store.snapshot().services.by_name(spec.name))
                 if may_share_volume(spec):
                     snapshot = self.store.snapshot()
-                    check_replica_volumes(snapshot, snapshot_with_specs(snapshot, [spec]), [spec.name])
+                    check_replica_volumes(snapshot, snapshot_for_replica_volume_check(snapshot, [spec]), [spec.name])
             except RegistrySilent:
                 raise  # the client retries
             except SwarmError as error:

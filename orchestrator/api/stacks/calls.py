@@ -42,18 +42,18 @@ from orchestrator.api.services.port_conflicts import check_ports_free, check_pro
 from orchestrator.api.stacks.checks import check_stack
 from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.images.trust import has_trust_rules, images_added_by_specs
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.roles import is_database
 from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden_fields
 from orchestrator.core.store.threads import run_scan_in_thread_if_large
-from orchestrator.core.teams.admission import owning_team
+from orchestrator.core.teams.admission import require_owning_team
 from orchestrator.core.teams.sources import (
     check_and_fill_git_deploy_request,
     check_source_deploys_own_stack,
     source_deployed_by,
 )
-from orchestrator.core.volumes.backups.sets import stack_volumes_with_backups
+from orchestrator.core.volumes.backups.sets import stack_volumes_with_backup_target
 from orchestrator.core.volumes.emptying import (
     find_volume_replacements,
     mounts_dropped_by_deployment,
@@ -66,8 +66,8 @@ from orchestrator.features.delivery.releases.contents import (
     capture_stack,
     current_objects,
     load_stack,
-    objects_changed_since_last_push,
     objects_changed_since_release,
+    objects_differing_from_deployed_commit,
     service_named,
     stack_of_release,
 )
@@ -227,13 +227,13 @@ class StackCalls(ServiceCalls):
                     without_hidden_fields(each, listed=True) for each in reversed(snapshot.releases.rehearsals_of(name))
                 ],
                 stack=stored,
-                backed_up=stack_volumes_with_backups(snapshot, name),
+                backed_up=stack_volumes_with_backup_target(snapshot, name),
                 requests=describe_requests(snapshot, name, self.clock.wall(), self.store.audit),
             )
             for check in response.stack.policy.checks:
                 check.ClearField("author")  # `stack diff` compares the policy with that of the files
             if source and all(map(is_finished, releases)):
-                response.source_drift.extend(objects_changed_since_last_push(snapshot, source))
+                response.source_drift.extend(objects_differing_from_deployed_commit(snapshot, source))
             if releases and has_served(releases[0]) and all(map(is_finished, releases)):
                 response.drift.extend(objects_changed_since_release(stack_of_release(snapshot, releases[0]), current))
             return response
@@ -265,7 +265,11 @@ class StackCalls(ServiceCalls):
 
         Empty for other callers than members."""
         caller = current_peer()
-        return owning_team(self.store.snapshot(), caller.deploys, "stack", stack).name if is_team_member(caller) else ""
+        return (
+            require_owning_team(self.store.snapshot(), caller.deploys, "stack", stack).name
+            if is_team_member(caller)
+            else ""
+        )
 
     async def _pin_all(self, request: control.DeployStackRequest, stack: Stack) -> list[str]:
         """Completes the specs of the services. Returns warnings."""
@@ -279,7 +283,7 @@ class StackCalls(ServiceCalls):
             if is_push and stored and is_database(snapshot, stored):  # unrelated code must not restart it
                 resolve = "changed" if resolve == "always" else resolve
                 recipes.clear_digests_built_from_same_inputs(
-                    stack_named(snapshot, stack.name), request.recipes, spec, stored.spec
+                    stored_stack_or_empty(snapshot, stack.name), request.recipes, spec, stored.spec
                 )
             one = control.UpdateServiceRequest(
                 spec=merged(spec, stored.spec, keep_digest=resolve != "always") if stored else spec,

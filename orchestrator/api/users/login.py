@@ -26,7 +26,7 @@ from swarm.v1.users_pb2_grpc import UserLoginServicer, add_UserLoginServicer_to_
 
 from orchestrator.api.calls import READ_TIMEOUT
 from orchestrator.api.forwarding.forwarder import Forwarder, ServedBy
-from orchestrator.core.identity.authority import Subject, public_key_of_request
+from orchestrator.core.identity.authority import Subject, verified_public_key_of_csr
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.signing import sign
 from orchestrator.core.identity.users import credentials, logins
@@ -100,7 +100,7 @@ class LoginService(UserLoginServicer):
         return await oidc.start_login(provider.spec, request.redirect_uri)
 
     async def LogIn(self, request: users.LogInRequest, context: object) -> users.LogInResponse:
-        public_key_of_request(request.csr_pem)  # first, so that a bad request does not use up its proof
+        verified_public_key_of_csr(request.csr_pem)  # first, so that a bad request does not use up its proof
         await self.transactions.barrier(timeout=READ_TIMEOUT)
         token, now = self.ids() + new_secret(), self.clock.wall()
         if request.HasField("grant"):
@@ -126,7 +126,9 @@ class LoginService(UserLoginServicer):
             )
         except oidc.LoginPending as pending:
             return users.LogInResponse(pending=True, slow_down=pending.slow_down)
-        await self.transactions.update(lambda snapshot: logins.update_groups(snapshot, provider, claims))
+        await self.transactions.update(
+            lambda snapshot: logins.changes_to_update_user_groups(snapshot, provider, claims)
+        )
         return await self._log_in(
             request, lambda snapshot: logins.log_in_by_provider(snapshot, provider, claims, token, now), now
         )

@@ -96,7 +96,7 @@ class UsersService(UsersServicer):
         The new session cannot outlast the limit of the caller's. CI gets none, or it could outlast its token."""
         snapshot = await self._read()
         session = snapshot.table(kinds.CREDENTIAL).get(current_peer().session)
-        user = credentials.user_of_credential(snapshot, session, self.clock.wall())
+        user = credentials.user_of_valid_credential(snapshot, session, self.clock.wall())
         if session is None or user is None or session.type != Credential.SESSION:
             raise FailedPrecondition(
                 "a link needs a personal login; an administrator can give you one with `swarmctl user invite`"
@@ -112,7 +112,7 @@ class UsersService(UsersServicer):
         new = new_credential(token, user, type_, now + validity, seconds_of(parent.ends_at) if parent else 0.0)
 
         def decide(snapshot: Snapshot) -> list[Change]:
-            held = [credentials.guard_against_revocation(snapshot, parent.id, now)] if parent else []
+            held = [credentials.change_that_fails_if_session_ends(snapshot, parent.id, now)] if parent else []
             return [*held, *credentials.store_credential_and_drop_expired(snapshot, new, now)]
 
         await self.transactions.update(decide)

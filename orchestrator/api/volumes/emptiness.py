@@ -9,7 +9,7 @@ from swarm.v1.node_pb2 import FindNodeVolumeRequest, FindNodeVolumeResponse
 
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.contents import nodes_reporting_volume
+from orchestrator.core.volumes.contents import trusted_nodes_reporting_volume
 from orchestrator.core.volumes.emptying import VolumeReplacement
 from orchestrator.core.volumes.usage import tasks_by_node_and_volume
 
@@ -25,7 +25,7 @@ async def empty_volumes(agents: AgentReader, snapshot: Snapshot, replacements: I
 
     async def is_empty(place: str) -> bool:
         name, _, subpath = place.partition("/")
-        ids = {node.id for node in nodes_reporting_volume(snapshot, name)} | {
+        ids = {node.id for node in trusted_nodes_reporting_volume(snapshot, name)} | {
             id_ for id_, volume in used if volume == name
         }
         requests = [(snapshot.nodes[id_], FindNodeVolumeRequest(name=name, subpath=subpath)) for id_ in ids]

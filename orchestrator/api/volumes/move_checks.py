@@ -17,7 +17,11 @@ from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.queries.volumes import stored_volume_or_placeholder, volume_pins_tasks
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import contents_conflict_on_node, contents_reported_by, nodes_reporting_volume
+from orchestrator.core.volumes.contents import (
+    contents_conflict_on_node,
+    contents_reported_by,
+    trusted_nodes_reporting_volume,
+)
 from orchestrator.core.volumes.directories import pinning_directories_on
 from orchestrator.core.volumes.groups import GroupedVolume, MoveGroup, is_superseded_on_node
 from orchestrator.core.volumes.primary_nodes import command_to_allow_node, describe_lost_primary, is_primary_lost
@@ -51,7 +55,11 @@ def holder_of(snapshot: Snapshot, users: VolumeSlotIndex, name: str) -> Node:
 
 def _with_files(snapshot: Snapshot, name: str) -> set[str]:
     """The nodes with current contents. Empty ones count only if there are no others."""
-    nodes = [node for node in nodes_reporting_volume(snapshot, name) if not is_superseded_on_node(snapshot, name, node)]
+    nodes = [
+        node
+        for node in trusted_nodes_reporting_volume(snapshot, name)
+        if not is_superseded_on_node(snapshot, name, node)
+    ]
     filled = [node for node in nodes if not any(each.is_empty for each in contents_reported_by(node, name))]
     return {node.id for node in filled or nodes}
 

@@ -22,7 +22,7 @@ from orchestrator.api.volumes.move_checks import check_move, holder_of, ready_so
 from orchestrator.core.controllers.drains import tasks_left_on_drained_node
 from orchestrator.core.controllers.moves import begin_moves
 from orchestrator.core.controllers.rebalancing import Move
-from orchestrator.core.objects.volumes import check_one_primary_node
+from orchestrator.core.objects.volumes import check_volume_used_on_at_most_one_node
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.lookup import find_node, find_service, find_task, name_of_task
 from orchestrator.core.queries.node_filters import Refusals, all_node_requirements, explain_unsuitable_node
@@ -33,7 +33,7 @@ from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_live, is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.companions import services_sharing_volumes
+from orchestrator.core.volumes.companions import services_that_must_share_node
 from orchestrator.core.volumes.departures import drain_outcomes
 from orchestrator.core.volumes.directories import directories_pinning_task
 from orchestrator.core.volumes.given_volumes import record_volumes_of_withdrawn_copies
@@ -194,7 +194,7 @@ def begin(
 def _moving(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, types_pb2.Service]:
     """The volumes of a slot and of linked services, each with a service that uses it. All slots move if `slot` is 0."""
     found = dict.fromkeys(_names(snapshot, service, slot), service)
-    for other in services_sharing_volumes(snapshot, service):
+    for other in services_that_must_share_node(snapshot, service):
         for name in _names(snapshot, other, 0):
             if name not in found and nodes_last_using_volume(snapshot, other, name):
                 found[name] = other
@@ -224,7 +224,7 @@ def _source_of(
         user.node_id for user in users.slots_of_volume(name) if user.service.id == service.id and slot in (0, user.slot)
     )
     if not slot and not volume.home.node_id:
-        check_one_primary_node(snapshot, name)
+        check_volume_used_on_at_most_one_node(snapshot, name)
     if not (node_id := volume.home.node_id or next((each for each in own if each in snapshot.nodes), "")):
         raise FailedPrecondition(
             f'no task of service "{service.spec.name}" has used its volume {name} yet; choose its node with '

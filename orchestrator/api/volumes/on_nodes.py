@@ -33,7 +33,7 @@ from orchestrator.core.objects.in_use import check_removable
 from orchestrator.core.queries.lookup import find_node, name_of_task
 from orchestrator.core.queries.standby import may_belong_to_original_swarm
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.tables import node_name, reported_volumes
+from orchestrator.core.store.tables import node_name, reported_volume_names
 from orchestrator.core.teams.visibility import VisibilityFilter
 from orchestrator.core.volumes.backups.schedule import backup_repository
 from orchestrator.core.volumes.contents import contents_on_node, known_contents
@@ -113,7 +113,7 @@ class NodeVolumes:
             nodes = snapshot.nodes if is_volume_name(name) else ()  # a stored volume may have a name of one letter
         for node in nodes:
             check_volume_unused(snapshot, node, name)
-            if request.node or name in reported_volumes(node):
+            if request.node or name in reported_volume_names(node):
                 check_dispensable(snapshot, node, name)
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
         targets = (each.home.next_node_id for each in (volume, *snapshot.volumes.namesakes(name)))

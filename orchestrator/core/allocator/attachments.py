@@ -15,12 +15,14 @@ from orchestrator.core.queries.mesh_keys import mesh_key_for_network
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
-def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool | None]) -> Iterable[Change]:
+def allocate_and_release_container_addresses(
+    snapshot: Snapshot, pool_of: Callable[[str], AddressPool | None]
+) -> Iterable[Change]:
     """Gives addresses to standalone containers that request one, and releases the addresses of withdrawn requests.
 
     `pool_of` returns the free addresses of a network.
     """
-    nodes = sorted(snapshot.nodes.with_attachments(), key=lambda node: node.id)
+    nodes = sorted(snapshot.nodes.with_standalone_overlay_containers(), key=lambda node: node.id)
     owners = cache(partial(_node_ids_by_container, nodes))  # most rounds have no new request
     for node in nodes:
         wanted = list(node.description.attachments)

@@ -50,7 +50,9 @@ class NetworkAllocator:
     def allocate(self, network: Network) -> Network | None:
         """A copy of `network` with VNI, subnet and gateway. None if the address pools are exhausted."""
         cluster, made = self._snapshot.cluster, copy_of(network)
-        made.vni = network.vni or self._rotation.next_free("vni", FIRST_VNI, LAST_VNI, self._vnis.__contains__) or 0
+        made.vni = (
+            network.vni or self._rotation.advance_to_next_free("vni", FIRST_VNI, LAST_VNI, self._vnis.__contains__) or 0
+        )
         made.tunnel_port = cluster.spec.data_path_port if cluster is not None else 0
         made.encrypted = is_encrypted(cluster, network.spec)
         if not network.subnet:
@@ -98,7 +100,7 @@ class AddressPool:
         self._reserved = {address for name, address in auxiliary if name.startswith(RESERVED)}
         self._taken = {network.gateway, *(address for name, address in auxiliary if not name.startswith(RESERVED))}
         self._services = snapshot.services
-        for node in snapshot.nodes.with_attachments():
+        for node in snapshot.nodes.with_standalone_overlay_containers():
             given = (result.attachment for result in node.attachments)
             self._taken.update(bare_address(one.address) for one in given if one.network_id == network.id)
         self._full = False
@@ -110,7 +112,7 @@ class AddressPool:
         last = min(int(self._range.broadcast_address), int(self._subnet.broadcast_address) - 1)
         if self._full or len(self._held) >= last - first + 1:
             return None
-        number = self._rotation.next_free(self.network.id, first, last, self._is_taken)
+        number = self._rotation.advance_to_next_free(self.network.id, first, last, self._is_taken)
         if number is None:
             self._full = True  # avoids searching the whole subnet again in this step
             return None

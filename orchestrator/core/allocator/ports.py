@@ -11,7 +11,7 @@ from swarm.specs.networking.ports import SWARM_PORTS, PortKey, port_key, port_ke
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, PUBLISH_MODE_INGRESS, PortConfig, Service
 
 from orchestrator.core.allocator.rotation import FIRST_PORT, LAST_PORT, Rotation
-from orchestrator.core.queries.task_networks import is_ingress
+from orchestrator.core.queries.task_networks import is_ingress_port
 from orchestrator.core.store import Snapshot
 
 
@@ -50,7 +50,7 @@ def assign_published_ports(
 
             own = kept.get(_port_identity(port), [])
             found = next((number for number in own if not is_taken(number)), None)
-            found = found or rotation.next_free("port", *rotation.port_range, is_taken)
+            found = found or rotation.advance_to_next_free("port", *rotation.port_range, is_taken)
             if found is None:
                 return None
             chosen.published_port = found
@@ -69,7 +69,7 @@ def host_mode_ports(snapshot: Snapshot) -> dict[PortKey, set[str]]:
         if service.removing:
             continue
         for port in (*service.spec.ports, *service.published_ports):
-            if port.published_port and not is_ingress(port):
+            if port.published_port and not is_ingress_port(port):
                 for key in port_keys([port]):
                     found.setdefault(key, set()).add(service.id)
     return found
@@ -88,4 +88,4 @@ def _current_port_numbers(service: Service, requested: set[PortKey]) -> dict[tup
 
 def _port_identity(port: PortConfig) -> tuple[int, str, bool]:
     """Identifies a port across updates of the spec, so that it can keep its number."""
-    return port.target_port, port_key(port)[0], is_ingress(port)
+    return port.target_port, port_key(port)[0], is_ingress_port(port)

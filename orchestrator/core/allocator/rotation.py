@@ -23,7 +23,7 @@ class Rotation:
     cursors: dict[str, int] = field(default_factory=dict)
     port_range: tuple[int, int] = (FIRST_PORT, LAST_PORT)  # inclusive
 
-    def next_free(self, cursor: str, first: int, last: int, taken: Callable[[int], bool]) -> int | None:
+    def advance_to_next_free(self, cursor: str, first: int, last: int, taken: Callable[[int], bool]) -> int | None:
         """Returns the next free number after the cursor and moves the cursor there. None if all are taken.
 
         The search covers `first` to `last` and wraps around."""

@@ -32,14 +32,14 @@ from swarm.v1.types_pb2 import (
     VirtualIp,
 )
 
-from orchestrator.core.allocator.attachments import attach_containers
+from orchestrator.core.allocator.attachments import allocate_and_release_container_addresses
 from orchestrator.core.allocator.networks import AddressPool, NetworkAllocator, needs_allocation
 from orchestrator.core.allocator.ports import assign_published_ports, host_mode_ports
 from orchestrator.core.allocator.rotation import Rotation
 from orchestrator.core.queries.task_networks import needs_ingress, networks_of
-from orchestrator.core.queries.team_rules import limits_for, set_limits
+from orchestrator.core.queries.team_rules import set_limits, team_and_clone_limits_for
 from orchestrator.core.store import Change, Decision, Kind, Snapshot, Update, copy_of, kinds
-from orchestrator.core.store.decisions import Waiting, set_waiting_reason
+from orchestrator.core.store.decisions import Waiting, changes_to_set_waiting_reason
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.states import is_confirmed_stopped, waits_for_predecessors_address
 from orchestrator.core.store.task_table import slot_key
@@ -75,7 +75,7 @@ def step(
         service = snapshot.services.get(service_id)
         if service is not None and not service.removing:
             add_changes(kinds.SERVICE, service_id, allocation.allocate_service(service))
-    add_changes(None, "", attach_containers(snapshot, allocation.address_pool_of))
+    add_changes(None, "", allocate_and_release_container_addresses(snapshot, allocation.address_pool_of))
     for task in new:
         if task.id not in successors:
             add_changes(kinds.SERVICE, task.service_id, allocation.allocate_task(task))
@@ -234,7 +234,7 @@ class _Allocation:
             team_id=team.id if team else "",
             host_ports=[port for port in service.published_ports if port.mode == PUBLISH_MODE_HOST],
         )
-        set_limits(common, limits_for(self.snapshot, service.spec.name))
+        set_limits(common, team_and_clone_limits_for(self.snapshot, service.spec.name))
         return _TaskTemplate(networks, common)
 
     def allocate_task(self, task: Task) -> Iterable[Change]:
@@ -283,7 +283,7 @@ class _Allocation:
         yield Update(allocated)
 
     def _record_why_waiting(self, task: Task, reason: Waiting) -> Iterable[Change]:
-        return set_waiting_reason(self.now, task, reason)
+        return changes_to_set_waiting_reason(self.now, task, reason)
 
     def _why_no_address(self, task: Task, full: Sequence[Network]) -> Waiting:
         """The reason why a task waits that gets no address in the `full` networks.

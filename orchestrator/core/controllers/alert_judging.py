@@ -23,9 +23,13 @@ from swarm.basics.clock import seconds_of
 from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.v1.types_pb2 import Service, Task
 
-from orchestrator.core.controllers.firing import ExpressionHistory, alert_firing_since, is_expression_true
+from orchestrator.core.controllers.firing import (
+    ExpressionHistory,
+    alert_firing_since,
+    is_expression_true_in_last_sample,
+)
 from orchestrator.core.controllers.recovery import stack_recovered_at
-from orchestrator.core.queries.roles import may_fail_with_stack
+from orchestrator.core.queries.roles import may_be_blamed_for_stack_problem
 from orchestrator.core.queries.scraping import has_scrape_label, scraped_tasks
 from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.services.alert_watch import (
@@ -150,7 +154,7 @@ def _why_alert_is_ignored(evidence: AlertHistory, attempts: Sequence[Task]) -> s
         return evidence.problem or "has no metrics from before the deployment"
     since = alert_firing_since(evidence.before, evidence.condition.duration)
     if since is None:
-        return "was already pending before the deployment" if is_expression_true(evidence.before) else ""
+        return "was already pending before the deployment" if is_expression_true_in_last_sample(evidence.before) else ""
     has_seen_start = since > min(evidence.before)
     ran_then = any(seconds_of(task.meta.created_at) <= since <= seconds_of(task.meta.updated_at) for task in attempts)
     return "" if has_seen_start and ran_then else "was already firing before the deployment"
@@ -159,7 +163,8 @@ def _why_alert_is_ignored(evidence: AlertHistory, attempts: Sequence[Task]) -> s
 def _are_alerts_watched_long_enough_and_false(judging: Sequence[AlertHistory], since: float) -> bool:
     """Whether each alert has been observed for its whole duration after `since`, and its expression is false now."""
     return all(
-        max(each.lately, default=0.0) > since + each.condition.duration and not is_expression_true(each.lately)
+        max(each.lately, default=0.0) > since + each.condition.duration
+        and not is_expression_true_in_last_sample(each.lately)
         for each in judging
     )
 
@@ -172,12 +177,12 @@ def _may_blame_change_for_alert(snapshot: Snapshot, service: Service) -> bool:
     watched = (
         each
         for each in services_in_same_stack(snapshot, service)
-        if _awaits_alerts_or_has_failed(snapshot, each, service)
+        if _change_awaits_alerts_or_has_failed(snapshot, each, service)
     )
-    return may_fail_with_stack(snapshot, service, watched)
+    return may_be_blamed_for_stack_problem(snapshot, service, watched)
 
 
-def _awaits_alerts_or_has_failed(snapshot: Snapshot, other: Service, service: Service) -> bool:
+def _change_awaits_alerts_or_has_failed(snapshot: Snapshot, other: Service, service: Service) -> bool:
     """Whether the update or canary of `other` is waiting for the verdict of its alerts, or was failed by an alert.
 
     Also True if the update of `other` failed for any reason, and began no earlier than the change of `service`."""

@@ -175,12 +175,12 @@ class ChangeRecorder:
     def _record_volume_change(self, name: str) -> None:
         self.backlog.volumes_at = 0.0
         self.volume_primaries.settled_volumes.discard(name)
-        self.backlog.touch_services(_ids_of_mounting_services(self.snapshot, name))
+        self.backlog.touch_services(_ids_of_services_that_may_mount(self.snapshot, name))
 
     def _record_node_change(self, change: ObjectChange) -> None:
         self.node_cache.touch(change.id)
         self.backlog.attachments |= _requested_attachments(change.old) != _requested_attachments(change.new)
-        if _may_affect_scheduling(change):
+        if _may_node_change_affect_scheduling(change):
             self._changed_nodes.add(change.id)
             self.volume_primaries.settled_volumes.clear()
             self.backlog.volumes_at = 0.0
@@ -195,7 +195,7 @@ class ChangeRecorder:
         for name in names:
             self.volume_primaries.settled_volumes.discard(name)
             if may_have_conflicting_contents(self.snapshot, name):
-                self.backlog.touch_services(_ids_of_mounting_services(self.snapshot, name))
+                self.backlog.touch_services(_ids_of_services_that_may_mount(self.snapshot, name))
 
     def _touch_nodes_and_their_slots(self, node_ids: set[str]) -> None:
         """Makes the next round look at these nodes, at the slots of their tasks, and at their slots of global services.
@@ -243,7 +243,7 @@ def _is_routine_task_start(snapshot: Snapshot, change: ObjectChange) -> bool:
     )
 
 
-def _may_affect_scheduling(change: ObjectChange) -> bool:
+def _may_node_change_affect_scheduling(change: ObjectChange) -> bool:
     """Whether a node has changed in a field that decides where tasks run, such as its state, availability, role or labels."""
     return _node_fields_for_scheduling(change.old) != _node_fields_for_scheduling(change.new)
 
@@ -270,7 +270,7 @@ def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
     return {(each.name, each.SerializeToString(), each.name in given) for kind in reports for each in kind}
 
 
-def _ids_of_mounting_services(snapshot: Snapshot, volume: str) -> Iterable[str]:
+def _ids_of_services_that_may_mount(snapshot: Snapshot, volume: str) -> Iterable[str]:
     """The ids of the services that may mount the volume of this name."""
     return [service.id for service in services_that_may_use(snapshot, volume)]
 

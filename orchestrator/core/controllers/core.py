@@ -31,7 +31,7 @@ from orchestrator.core.controllers.losses import ReplacementBudget
 from orchestrator.core.controllers.mesh import maintain_mesh
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.moves import SETTLE_DELAY, rebalance, rebalances_automatically
-from orchestrator.core.controllers.nodes import orphan_tasks
+from orchestrator.core.controllers.nodes import orphan_tasks_of_removed_or_dead_node
 from orchestrator.core.controllers.reaper import reap_secrets_and_configs, reap_service
 from orchestrator.core.controllers.services import reconcile_service
 from orchestrator.core.controllers.team_limits import update_team_limits
@@ -51,7 +51,7 @@ from orchestrator.core.store import (
 )
 from orchestrator.core.store.faults import STRICT, Faults, Guard
 from orchestrator.core.store.snapshot import apply_changes
-from orchestrator.core.volumes.discarding import discard_anonymous_volumes
+from orchestrator.core.volumes.discarding import plan_anonymous_volume_cleanup
 from orchestrator.core.volumes.given_volumes import record_volumes_of_removed_tasks
 from orchestrator.core.volumes.left_directories import record_directories_of_removed_services
 
@@ -138,7 +138,7 @@ class ControlCore:
 
         Commit the changes in one transaction, or in several in the same order if one would be too large. If the commit
         fails, call `repeat_last_round`."""
-        if renewed := self._update_team_limits(snapshot):  # alone, because the other steps change the same tasks
+        if renewed := self._team_limit_updates_if_due(snapshot):  # alone, because the other steps change the same tasks
             return Decision(renewed, now)
         services = self._with_pod_and_quorum_members(snapshot, self.backlog.due_service_ids(now))
         if dependent := {waiting for waiting, awaited in self._dependent.items() if awaited in services}:
@@ -158,20 +158,23 @@ class ControlCore:
             self._discard_anonymous_volumes(snapshot, now)
             | self._record_directories_of_removed_services(snapshot, services),
         )
-        parts = {**self._maintain_mesh(snapshot, now), **self._run_controllers(snapshot, services, nodes, now)}
+        parts = {
+            **self._maintain_mesh(snapshot, now),
+            **self._run_node_and_service_controllers(snapshot, services, nodes, now),
+        }
         provisional, controlled = _apply_guarded_changes(snapshot, parts | self._reap_secrets_and_configs(snapshot))
         provisional, moves = _apply_guarded_changes(
-            provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes))
+            provisional, self._schedule_or_run_rebalancing(provisional, now, nodes_changed=bool(nodes))
         )
         changes = [*controlled, *moves]
         pending: list[Task] = []
         if services or networks or self.backlog.attachments or self._waiting or provisional.tasks.unplaced_count():
             looked_at = set(provisional.services.ids()) if networks else services | self._waiting
-            provisional, allocated, pending = self._allocate_addresses(provisional, looked_at, now)
+            provisional, allocated, pending = self._allocate_addresses_and_ports(provisional, looked_at, now)
             changes += allocated
         self.backlog.placing_at = None
         if provisional.tasks.unplaced_count():
-            self.node_cache.touch_uncommitted_changes(snapshot, changes)
+            self.node_cache.touch_nodes_affected_by_changes(snapshot, changes)
             if begun := self.volume_primaries.begin_moves_for_new_tasks(provisional, now, self.faults, self.new_id):
                 provisional, changes = provisional.with_changes(begun), [*changes, *begun]
             placed = scheduler.step(provisional, now, self.node_cache, pending, self.faults)
@@ -180,11 +183,11 @@ class ControlCore:
             changes += self.image_holders.step(snapshot, now)
         with self.faults.guard(VOLUMES_STEP):
             changes += record_volumes_of_removed_tasks(snapshot, provisional, controlled)
-        self._retry_after_exceptions(now)
+        self._schedule_retries_after_exceptions(now)
         merged = sorted(merge_changes([*moved, *discarded, *changes]), key=_commit_order)
         return Decision(tuple(merged), self.wake_at())
 
-    def _retry_after_exceptions(self, now: float) -> None:
+    def _schedule_retries_after_exceptions(self, now: float) -> None:
         """Makes the next round retry the services, nodes and volumes that raised an exception.
 
         If a whole step raised one, its work is still in the backlog, so the next round repeats it anyway."""
@@ -201,7 +204,7 @@ class ControlCore:
                 self.backlog.volumes_at = now
                 self.image_holders.touch_all()
 
-    def _update_team_limits(self, snapshot: Snapshot) -> tuple[Change, ...]:
+    def _team_limit_updates_if_due(self, snapshot: Snapshot) -> tuple[Change, ...]:
         if self.backlog.team_limits:
             with self.faults.guard("the controller of teams' limits"):
                 if renewed := tuple(update_team_limits(snapshot)):
@@ -226,7 +229,7 @@ class ControlCore:
         parts: _ChangesByGuard = {}
         if self.backlog.discards:
             with (guard := self.faults.guard(VOLUMES_STEP)):
-                parts[guard], self.backlog.discards = list(discard_anonymous_volumes(snapshot, now)), False
+                parts[guard], self.backlog.discards = list(plan_anonymous_volume_cleanup(snapshot, now)), False
         return parts
 
     def _record_directories_of_removed_services(self, snapshot: Snapshot, services: Iterable[str]) -> _ChangesByGuard:
@@ -243,7 +246,7 @@ class ControlCore:
                 parts[guard], self.backlog.versions = reap_secrets_and_configs(snapshot), False
         return parts
 
-    def _rebalance(self, snapshot: Snapshot, now: float, *, nodes_changed: bool) -> _ChangesByGuard:
+    def _schedule_or_run_rebalancing(self, snapshot: Snapshot, now: float, *, nodes_changed: bool) -> _ChangesByGuard:
         parts: _ChangesByGuard = {}
         with (guard := self.faults.guard("rebalancing")):
             if nodes_changed and any(map(rebalances_automatically, snapshot.services)):
@@ -253,7 +256,7 @@ class ControlCore:
                 parts[guard], self.backlog.rebalance_at = moves.changes, moves.wake_at
         return parts
 
-    def _allocate_addresses(
+    def _allocate_addresses_and_ports(
         self, snapshot: Snapshot, services: set[str], now: float
     ) -> tuple[Snapshot, Sequence[Change], list[Task]]:
         """Runs the allocator. Returns the resulting snapshot, the changes, and the tasks that have become PENDING.
@@ -316,14 +319,16 @@ class ControlCore:
                 parts[guard], self.backlog.mesh_at = decision.changes, decision.wake_at
         return parts
 
-    def _run_controllers(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> _ChangesByGuard:
+    def _run_node_and_service_controllers(
+        self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float
+    ) -> _ChangesByGuard:
         self.budget.refresh_from_lost_nodes(snapshot, now)
         parts: _ChangesByGuard = {}
         for node_id in sorted(nodes):
             with (guard := self.faults.guard(STEP, kinds.NODE, node_id)):
-                decision = orphan_tasks(snapshot, node_id, now)
+                decision = orphan_tasks_of_removed_or_dead_node(snapshot, node_id, now)
                 parts[guard] = decision.changes
-                _set_wake_time(self.backlog.node_wakes, node_id, decision.wake_at)
+                _set_or_clear_wake_time(self.backlog.node_wakes, node_id, decision.wake_at)
         room, of_members = MAX_ADDED, snapshot  # a member must see what this round has decided for the others
         for service_id in sorted(services, key=lambda id_: (self._has_many_replicas(snapshot, id_), id_)):
             if not room:
@@ -349,7 +354,7 @@ class ControlCore:
             decision = reconcile_service(
                 snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget, room=room
             )
-        _set_wake_time(self.backlog.service_wakes, service_id, decision.wake_at)
+        _set_or_clear_wake_time(self.backlog.service_wakes, service_id, decision.wake_at)
         if service is not None and (service.removing or self._may_skip_idle_slots(service)):
             self.backlog.agendas[service_id] = agenda
         self._dependent.pop(service_id, None)
@@ -399,7 +404,7 @@ def _commit_order(change: Change) -> int:
     return 1 + isinstance(change.object, Task) if isinstance(change, Create | Update) else 0
 
 
-def _set_wake_time(wakes: dict[str, float], key: str, at: float | None) -> None:
+def _set_or_clear_wake_time(wakes: dict[str, float], key: str, at: float | None) -> None:
     if at is None:
         wakes.pop(key, None)
     else:

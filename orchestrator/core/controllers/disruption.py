@@ -149,7 +149,7 @@ class DisruptionBudget:
             BlockingSlot(name_of_task(each), _will_stay_down(self.state, each))
             for each in self._tasks_using_up_parallelism(task)
         ]
-        return found or self._blocking_slots_with_volumes(task)
+        return found or self._slots_with_own_volumes_blocking_drain(task)
 
     def next_unblock_at(self) -> float | None:
         """The wall-clock time at which a recently restarted or moved slot stops blocking the others. None if none does."""
@@ -199,7 +199,7 @@ class DisruptionBudget:
             for each in blocking_members(member_health, stopping)
         ]
 
-    def _blocking_slots_with_volumes(self, task: Task) -> list[BlockingSlot]:
+    def _slots_with_own_volumes_blocking_drain(self, task: Task) -> list[BlockingSlot]:
         """The other slots whose tasks are being replaced or moved, if this task must wait for them to leave its drained node.
 
         Empty unless each slot has volumes of its own, and these other slots use up the update's parallelism."""
@@ -255,7 +255,7 @@ class DisruptionBudget:
         if self.state.snapshot.tasks.count_running_and_healthy(self.state.service.id)[1] < healthy + len(self.idle):
             slots += self.state.slots(self.idle)
         return [
-            UnavailableSlot(slot.newest, _last_node_id(slot), self._is_slot_starting(slot))
+            UnavailableSlot(slot.newest, _node_id_where_slot_last_ran(slot), self._is_slot_starting(slot))
             for slot in slots
             if self._is_slot_out_of_service(slot)
         ]
@@ -274,22 +274,24 @@ class DisruptionBudget:
             and task_failing_update(service, slot.tasks, state.now) is not None
         ):
             return False  # the update's settings tolerate this failure, or it would have ended
-        if slot.newest.opens_slot and is_unplaceable(slot.newest) and _belongs_to_update(state, slot.newest):
+        if slot.newest.opens_slot and is_unplaceable(slot.newest) and _has_spec_of_running_update(state, slot.newest):
             return False  # the update has added this replica, which may need the room of an old task
-        is_kept_off = is_unplaceable(slot.newest) and not _last_node_id(slot)
+        is_kept_off = is_unplaceable(slot.newest) and not _node_id_where_slot_last_ran(slot)
         if not slot.newest.slot and (is_kept_off or state.node_condition(slot.newest) is not NodeCondition.OK):
             # A global service misses a node only if that node is lost with data, which a quorum may need.
-            is_lost = state.node_condition(slot.newest) is NodeCondition.LOST and bool(_last_node_id(slot))
+            is_lost = state.node_condition(slot.newest) is NodeCondition.LOST and bool(
+                _node_id_where_slot_last_ran(slot)
+            )
             if not is_lost or not any(local_volume_names(state.snapshot, state.spec_with_sidecars, with_fresh=False)):
                 return False
         return slot.newest.status.state != TASK_STATE_COMPLETE
 
 
-def _belongs_to_update(state: ServiceState, task: Task) -> bool:
+def _has_spec_of_running_update(state: ServiceState, task: Task) -> bool:
     return state.service.update_status.state == UPDATE_STATE_UPDATING and not state.is_outdated(task)
 
 
-def _last_node_id(slot: Slot) -> str:
+def _node_id_where_slot_last_ran(slot: Slot) -> str:
     return next((task.node_id for task in reversed(slot.tasks) if has_run(task)), "")
 
 

@@ -15,7 +15,7 @@ from swarm.v1.proxy_pb2 import RoutedService
 from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, Route
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Expectation, Node, RouteCheck, Service, Task
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.services.update_defaults import (
     clients_of,
@@ -97,10 +97,10 @@ class ReadinessPlanner:
             earlier = (task for task in others if task and task.revision_id != new.revision_id)
             old = next(filter(self._serves_on_live_node, earlier), None)
             if old is not None:
-                expected.route_checks.extend(islice(self._route_checks(new, old), MAX_ROUTE_CHECKS))
+                expected.route_checks.extend(islice(self._route_checks_against_old_task(new, old), MAX_ROUTE_CHECKS))
         return expected
 
-    def _route_checks(self, new: Task, old: Task) -> Iterator[RouteCheck]:
+    def _route_checks_against_old_task(self, new: Task, old: Task) -> Iterator[RouteCheck]:
         for route in self.service.spec.routes:
             port, old_port = (task_port(self._routed_service, route, task.revision_id) for task in (new, old))
             if port and old_port and not route.redirect:
@@ -130,7 +130,7 @@ class ReadinessPlanner:
         migration runs against a database that is still recovering. Empty outside a rehearsal, and if the service has a
         readiness check."""
         name, stack = self.service.spec.name, self.service.spec.labels.get(STACK_LABEL, "")
-        clone = stack_named(self.snapshot, stack).copy
+        clone = stored_stack_or_empty(self.snapshot, stack).copy
         if not clone.rehearsal_id or self._has_readiness_check:
             return []
         original = self.snapshot.services.by_name(clone.source + name.removeprefix(stack)) or Service()

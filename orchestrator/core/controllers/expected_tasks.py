@@ -31,10 +31,10 @@ def expected_task_count(snapshot: Snapshot, service: Service) -> int:
     if mode.follows_nodes and not desired and not is_job(service.spec):
         return int(_should_global_service_have_task(snapshot, service))
     pod = filter(None, (service, main_service_of(snapshot, service.id)))  # a sidecar ends with its main task
-    return max(0, desired - max(_count_finished_slots(snapshot, each) for each in pod))
+    return max(0, desired - max(_count_slots_finished_as_intended(snapshot, each) for each in pod))
 
 
-def _count_finished_slots(snapshot: Snapshot, service: Service) -> int:
+def _count_slots_finished_as_intended(snapshot: Snapshot, service: Service) -> int:
     completed = mode_of(service).completed_task_count(snapshot, service)
     return 0 if completed and is_server(service, snapshot.tasks.of_service(service.id)) else completed
 

@@ -31,5 +31,5 @@ def alert_firing_since(history: ExpressionHistory, duration: float, known_since:
     return since
 
 
-def is_expression_true(history: ExpressionHistory) -> bool:
+def is_expression_true_in_last_sample(history: ExpressionHistory) -> bool:
     return bool(history) and history[max(history)]

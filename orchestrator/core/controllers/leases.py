@@ -122,12 +122,12 @@ def _next_lease_state(
             else (TASK_LEASE_RENEWED, None)
         )
     if not is_lost:
-        return TASK_LEASE_UNSPECIFIED if _is_storage_lease_needless(snapshot, task) else TASK_LEASE_RENEWED, None
+        return TASK_LEASE_UNSPECIFIED if _may_drop_storage_lease(snapshot, task) else TASK_LEASE_RENEWED, None
     due = now + TAKEOVER_DELAY - waited
     return (TASK_LEASE_REVOKED, due) if due > now else (TASK_LEASE_EXPIRED, None)
 
 
-def _is_storage_lease_needless(snapshot: Snapshot, task: Task) -> bool:
+def _may_drop_storage_lease(snapshot: Snapshot, task: Task) -> bool:
     """Whether a running task with a lease for shared storage no longer needs that lease.
 
     A task that does not run yet keeps its lease, because its node may be waiting for the lease to start it."""

@@ -93,13 +93,13 @@ class ControlLoop:
                     raise InternalError(f"{what}, which is probably a bug; please report it: {error}") from error
             except (OutcomeUnknown, ResourceExhausted, Unavailable) as error:
                 core.repeat_last_round()
-                if not await self._wait_until_writable(error):
+                if not await self._wait_to_retry_commit(error):
                     return False
             else:
                 conflicts = 0
                 self.observer(len(decision.changes), self.clock.monotonic() - began)
 
-    async def _wait_until_writable(self, error: SwarmError) -> bool:
+    async def _wait_to_retry_commit(self, error: SwarmError) -> bool:
         """Waits until the loop may try again after a failed commit. Returns False if this manager no longer leads.
 
         If the commit's outcome is unknown, its entry may still be applied. So this waits for a Raft barrier, after

@@ -92,7 +92,7 @@ def _is_replacement_under_way(state: ServiceState, member: QuorumMember) -> bool
 
     A new task is ignored if it has an error, fits no node, replaces a failed task, or is on a node that is down or removed."""
     wanted = [task for task in member.tasks if is_wanted(task)]
-    if any(not is_wanted(task) and not state.has_released_slot(task) for task in member.tasks):
+    if any(not is_wanted(task) and not state.no_longer_blocks_successor(task) for task in member.tasks):
         return True
     if any(home.next_node_id and home.HasField("leaving_since") for home in _volume_homes_of_member(state, member)):
         return True

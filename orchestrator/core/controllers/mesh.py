@@ -38,7 +38,7 @@ def maintain_mesh(snapshot: Snapshot, now: float) -> Decision:
         if not cluster.HasField("mesh"):
             changed.mesh.CopyFrom(_new_mesh(spec, snapshot.index, now))
         else:
-            _advance_rotation(changed.mesh, spec, snapshot.nodes, now)
+            _advance_rotation_if_due(changed.mesh, spec, snapshot.nodes, now)
         changed.mesh.path_mtu = _path_mtu(spec, snapshot.nodes) or changed.mesh.path_mtu
         changed.mesh.relay_id = _choose_relay(changed.mesh.relay_id, snapshot.nodes)
         changed.mesh.cut_off[:] = sorted(node.number for node in snapshot.nodes if cannot_encrypt(node))
@@ -92,7 +92,7 @@ def _new_mesh(spec: EncryptionSpec, index: int, now: float) -> Mesh:
     return Mesh(step=(index + 1) * len(MeshPhase), rotated_at=at, stepped_at=at, rotations=spec.rotations)
 
 
-def _advance_rotation(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], now: float) -> None:
+def _advance_rotation_if_due(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], now: float) -> None:
     """Advances the key rotation in `mesh` by one step, if that is due and all live nodes have applied the current
     step."""
     is_steady = phase_of(mesh.step) is MeshPhase.STEADY

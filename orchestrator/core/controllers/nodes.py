@@ -17,7 +17,7 @@ from orchestrator.core.store.states import is_ended
 ORPHANED_AFTER = 24 * 3600.0  # seconds after the node went down
 
 
-def orphan_tasks(snapshot: Snapshot, node_id: str, now: float) -> Decision:
+def orphan_tasks_of_removed_or_dead_node(snapshot: Snapshot, node_id: str, now: float) -> Decision:
     """Orphans the tasks of a node if it was removed or is down for too long. `now` is the wall-clock time."""
     node = snapshot.nodes.get(node_id)
     if node is not None:

@@ -52,9 +52,9 @@ def replacement_due_at(view: ServiceView, task: Task) -> float:
     if node is None or not is_silent(node) or task.status.state < TASK_STATE_ASSIGNED:
         return 0.0
     if is_job(view.service.spec):
-        return _node_state_since(view, task) + JOB_WAIT
+        return _node_state_changed_at(view, task) + JOB_WAIT
     waits = view.writes_to_shared_storage or task.lease or view.budget.is_flapping(node)
-    return _node_state_since(view, task) + SILENT_NODE_WAIT if waits else 0.0
+    return _node_state_changed_at(view, task) + SILENT_NODE_WAIT if waits else 0.0
 
 
 def is_job_task_lost_for_good(state: ServiceState, slot: Slot) -> bool:
@@ -68,7 +68,9 @@ def is_job_task_lost_for_good(state: ServiceState, slot: Slot) -> bool:
         return False
     node = state.snapshot.nodes.get(task.node_id)
     is_lost = (
-        is_ended(task) or node is None or (is_silent(node) and _node_state_since(state, task) + JOB_WAIT <= state.now)
+        is_ended(task)
+        or node is None
+        or (is_silent(node) and _node_state_changed_at(state, task) + JOB_WAIT <= state.now)
     )
     return is_lost and not allows_restart(task, slot.tasks, state.restart_policy_of(task), state.now)
 
@@ -78,7 +80,7 @@ def is_tied_to_node(state: ServiceState, task: Task) -> bool:
 
     A task is tied if its data is on that node, or if its constraints allow no other node. It is also tied if it must be the
     only writer of some shared storage, and has no lease whose expiry would stop it."""
-    if not _may_stay_on_node(state, task):
+    if not _has_started_and_may_stay_on_node(state, task):
         return False
     if state.is_sole_writer and not task.lease and shared_storage_of(state.snapshot, task):
         return True
@@ -93,7 +95,7 @@ def is_stateless_on_silent_node(state: ServiceState, task: Task) -> bool:
     is_stateless = not (
         _has_data_on_node(state, task) or state.writes_to_shared_storage or is_job(state.service.spec) or task.lease
     )
-    return is_stateless and _may_stay_on_node(state, task)
+    return is_stateless and _has_started_and_may_stay_on_node(state, task)
 
 
 def stays_wanted_in_outage(state: ServiceState, task: Task, successor: Task) -> bool:
@@ -126,16 +128,20 @@ def time_to_drop_successor(state: ServiceState, successor: Task, old: Task) -> f
 
     None if that successor is still needed."""
     is_same = successor.revision_id == old.revision_id if state.is_outdated(successor) else not state.is_outdated(old)
-    if not is_same or state.node_condition(old) is not NodeCondition.OK or not _may_stay_on_node(state, old):
+    if (
+        not is_same
+        or state.node_condition(old) is not NodeCondition.OK
+        or not _has_started_and_may_stay_on_node(state, old)
+    ):
         return None
     if not successor.node_id:
         return 0.0  # also after a drain that has left the old task running
-    if seconds_of(successor.meta.created_at) > (back_at := _node_state_since(state, old)):
+    if seconds_of(successor.meta.created_at) > (back_at := _node_state_changed_at(state, old)):
         return None  # it has another cause, such as rebalancing
     return None if is_serving(successor) and not is_serving(old) else back_at + REPORT_DELAY
 
 
-def _node_state_since(state: ServiceState, task: Task) -> float:
+def _node_state_changed_at(state: ServiceState, task: Task) -> float:
     """The wall-clock time at which the task's node last went down or returned.
 
     0 if that time is more than `JOB_WAIT` in the future, because a clock was wrong."""
@@ -143,7 +149,7 @@ def _node_state_since(state: ServiceState, task: Task) -> float:
     return since if since <= state.now + JOB_WAIT else 0.0
 
 
-def _may_stay_on_node(state: ServiceState, task: Task) -> bool:
+def _has_started_and_may_stay_on_node(state: ServiceState, task: Task) -> bool:
     """Whether the task has started, and has no reason to leave its node other than an outage. False for a global task."""
     if not task.slot or not is_live(task) or task.status.state < TASK_STATE_STARTING:
         return False

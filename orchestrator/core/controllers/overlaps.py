@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import UPDATE_ORDER_START_FIRST, Task, UpdateOrder
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.services.rollbacks import stack_rollback_order
+from orchestrator.core.services.rollbacks import update_order_during_stack_rollback
 from orchestrator.core.services.update_defaults import active_update_config, sidecar_forces_stop_first
 
 MAX_STOPPING = 3  # stopping tasks of one slot beside which another may start
@@ -25,7 +25,11 @@ MAX_STOPPING = 3  # stopping tasks of one slot beside which another may start
 def current_update_order(state: ServiceState) -> UpdateOrder.ValueType:
     """The order of the service's updates, or that of its rollbacks during one."""
     service = state.service
-    return active_update_config(service).order or state.default_order or stack_rollback_order(state.snapshot, service)
+    return (
+        active_update_config(service).order
+        or state.default_order
+        or update_order_during_stack_rollback(state.snapshot, service)
+    )
 
 
 def must_wait_for_stopping_tasks(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> bool:
@@ -53,7 +57,7 @@ def _may_start_beside_stopping_tasks(state: ServiceState, slot: Slot, stopping: 
     if any(task.lease or state.node_condition(task) is NodeCondition.DATA_MOVING for task in stopping):
         return False
     writes_data = any(map(holds_data, shared_mounts(state.spec_with_sidecars.container.mounts)))
-    return not (writes_data or state.is_sole_writer or state.why_stop_first(slot.key))
+    return not (writes_data or state.is_sole_writer or state.why_anonymous_data_forces_stop_first(slot.key))
 
 
 def _must_run_alone(state: ServiceState) -> bool:

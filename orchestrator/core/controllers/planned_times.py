@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import Service
 MAX_PERIODS = 8
 
 
-def next_planned_time(service: Service, after: float) -> float | None:
+def next_cron_time_not_yet_run(service: Service, after: float) -> float | None:
     """The first time of the job's cron schedule after `after` for which the job has not run yet."""
     planned = _next_cron_time(service, after)
     while planned is not None and (until := end_of_recorded_period(service, planned)):

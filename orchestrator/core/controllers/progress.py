@@ -56,7 +56,11 @@ from orchestrator.core.controllers.overlaps import is_replacement_waiting_for_st
 from orchestrator.core.controllers.pace import awaits_error_rate_check, monitor_period_ends_at
 from orchestrator.core.controllers.runs import has_last_run_timed_out
 from orchestrator.core.controllers.service_view import ServiceState, Slot
-from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason, why_slot_has_two_tasks
+from orchestrator.core.controllers.stall_reason import (
+    describe_pending_replacement,
+    is_superseded_job_task,
+    stall_reason,
+)
 from orchestrator.core.controllers.updates import update_failure_in_slots
 from orchestrator.core.queries.closed_ports import has_route_to_closed_port
 from orchestrator.core.queries.pods import main_service_of, pod_of
@@ -137,7 +141,9 @@ class TaskCounter:
         """Says why one of the service's tasks does not run. Empty if no task reports a problem.
 
         The reason comes from the task's status, or from the status of a failed task that it replaces."""
-        troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.with_problems(service.id), key=_newest_first_sort_key)
+        troubled = nsmallest(
+            MAX_EXAMINED, self._snapshot.tasks.not_running_with_problems(service.id), key=_newest_first_sort_key
+        )
         # A later run of a job supersedes the problems of earlier ones.
         keys = None if troubled and service.runs else set(map(slot_key, troubled))
         newest: dict[tuple[int, str], Task] = {}
@@ -246,24 +252,26 @@ def _measure_service(snapshot: Snapshot, service: Service, before: UpdateStatus,
     if not service.HasField("canary") and service.update_status.alert_watch != before.alert_watch:
         progress.unjudged = alert_watch.why_alerts_were_not_checked(service)
     progress.outcome, progress.message = _outcome_and_message(state, slots, progress, before, now)
-    if not progress.outcome and (old := _awaited_stopping_task(state, all_slots, lacks_slots=len(slots) < desired)):
+    if not progress.outcome and (
+        old := _awaited_slowly_stopping_task(state, all_slots, lacks_slots=len(slots) < desired)
+    ):
         progress.stopping_task_id = old.id
         progress.message = progress.message or _describe_wait_for_stopping_task(snapshot, old, now)
     return progress
 
 
-def _awaited_stopping_task(state: ServiceState, slots: Sequence[Slot], *, lacks_slots: bool) -> Task | None:
+def _awaited_slowly_stopping_task(state: ServiceState, slots: Sequence[Slot], *, lacks_slots: bool) -> Task | None:
     """A task that takes long to stop, and that the service's change is waiting for. None if there is none."""
     awaited = (
         task
         for slot in slots
-        if slot.leaving and _waits_for_stopping_tasks(state, slot, lacks_slots)
+        if slot.leaving and _change_waits_for_stopping_tasks(state, slot, lacks_slots)
         for task in slot.leaving
     )
     return next((task for task in awaited if is_slow_to_stop(state.snapshot, task, state.now)), None)
 
 
-def _waits_for_stopping_tasks(state: ServiceState, slot: Slot, lacks_slots: bool) -> bool:
+def _change_waits_for_stopping_tasks(state: ServiceState, slot: Slot, lacks_slots: bool) -> bool:
     """Whether the service waits for the slot's stopping tasks."""
     if not slot.current:
         return state.service.stopped or lacks_slots
@@ -285,7 +293,7 @@ def _outcome_and_message(
     """The outcome of the rollout with its message. While there is no outcome, the message says what the rollout waits for."""
     waits = state.service.waiting and not state.service.stopped
     outcome, message = (
-        _outcome_while_awaiting_dependency(state) if waits else _outcome_of_change(state, progress, before)
+        _outcome_while_awaiting_dependency(state) if waits else _outcome_if_change_has_ended(state, progress, before)
     )
     if outcome != OUTCOME_UNSPECIFIED or message:
         return outcome, message
@@ -356,7 +364,9 @@ def _describe_slot_with_two_tasks(state: ServiceState, slots: Sequence[Slot]) ->
     """Says why an old and a new task exist side by side, for the first slot that has both. Empty if none has."""
     for slot in slots:
         remark = (
-            why_slot_has_two_tasks(state.snapshot, state.service, slot.tasks, state.now) if len(slot.tasks) > 1 else ""
+            describe_pending_replacement(state.snapshot, state.service, slot.tasks, state.now)
+            if len(slot.tasks) > 1
+            else ""
         )
         if remark:
             return f"{task_name(slot.newest.service_name, slot.newest.slot, slot.newest.node_id)} {remark}"
@@ -404,7 +414,7 @@ def _monitor_seconds_left(service: Service, tasks: Sequence[Task], now: float) -
     return max((min(period, max(0.0, period - age)) for age in ages), default=0.0)
 
 
-def _outcome_of_change(
+def _outcome_if_change_has_ended(
     state: ServiceState, progress: RolloutProgress, before: UpdateStatus
 ) -> tuple[Outcome.ValueType, str]:
     service = state.service
@@ -494,7 +504,7 @@ def _failure_reason(state: ServiceState, progress: RolloutProgress) -> str:
     pending = [
         task
         for task in progress.pending
-        if not is_of_earlier_run(state.service, task)
+        if not is_superseded_job_task(state.service, task)
         if not state.is_outdated(task)
         or (is_paused(state.service) and is_ended(task))  # otherwise the update replaces it
     ]

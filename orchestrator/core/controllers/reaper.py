@@ -43,7 +43,7 @@ def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | 
     service = snapshot.services.get(service_id)
     slots = [tasks for _, tasks in snapshot.tasks.slots(service_id, keys)]
     if service is None or service.removing:
-        return Decision(tuple(_remove_service(snapshot, service_id, service, chain.from_iterable(slots))))
+        return Decision(tuple(_advance_service_removal(snapshot, service_id, service, chain.from_iterable(slots))))
     changes: list[Change] = []
     is_idle = not snapshot.tasks.has_wanted_task(service_id)
     history = [tasks for tasks in slots if len(tasks) > 1 or not is_wanted(tasks[0])]
@@ -72,7 +72,9 @@ def reap_secrets_and_configs(snapshot: Snapshot) -> list[Change]:
     if not old:
         return []
     named = {
-        key for user in (*snapshot.revisions, *snapshot.services.routed()) for key in kinds.keys_used_by(user.spec)
+        key
+        for user in (*snapshot.revisions, *snapshot.services.routed())
+        for key in kinds.keys_used_by_service(user.spec)
     }
     return [Remove(kind, id_) for kind, id_ in sorted(old, key=lambda key: key[1]) if (kind, id_) not in named]
 
@@ -168,7 +170,7 @@ def history_limit(snapshot: Snapshot) -> int:
     return limit or DEFAULT_HISTORY
 
 
-def _remove_service(
+def _advance_service_removal(
     snapshot: Snapshot, service_id: str, service: Service | None, tasks: Iterable[Task]
 ) -> list[Change]:
     def must_stay_in_store(task: Task) -> bool:

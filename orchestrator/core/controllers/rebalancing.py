@@ -45,7 +45,7 @@ from orchestrator.core.queries.quorums import forms_quorum, services_replicating
 from orchestrator.core.queries.tallies import NodeTally, tally_node
 from orchestrator.core.queries.volumes import mount_holds_data
 from orchestrator.core.scheduler.members import destination_node_of
-from orchestrator.core.scheduler.spread import BranchKey, branches_of
+from orchestrator.core.scheduler.spread import BranchKey, spread_branches_of_node
 from orchestrator.core.services.update_defaults import advice_to_set_parallelism, effective_parallelism
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_healthy, is_live
@@ -93,7 +93,7 @@ def plan_moves(
     plan.holds = [
         found.describe_blocked_moves(snapshot) for found in movable if found.missing and found.service.id in waiting
     ]
-    for group in _quorums_to_spread(snapshot, services, with_volumes):
+    for group in _replica_groups_to_spread(snapshot, services, with_volumes):
         _plan_quorum_spread(snapshot, group, with_volumes, plan, now)
     return plan
 
@@ -135,7 +135,7 @@ def _try_plan_one_move_per_service(movable: Iterable[_MovableService], plan: Mov
     return moved
 
 
-def _quorums_to_spread(
+def _replica_groups_to_spread(
     snapshot: Snapshot, services: Iterable[Service], with_volumes: Collection[str]
 ) -> Iterable[list[Service]]:
     """The services whose tasks may move so that a quorum's members do not share a node or zone, grouped by quorum.
@@ -225,9 +225,9 @@ class _MovableService:
         failed = _recent_failures_by_node(snapshot, service, now)
         by_node: dict[str, list[Task]] = {}
         for slot in slots:
-            if _may_slot_move(state, slot):
+            if _is_slot_settled_and_healthy(state, slot):
                 by_node.setdefault(slot.newest.node_id, []).append(slot.newest)
-        unsettled = sum(not _may_slot_move(state, slot) for slot in slots)
+        unsettled = sum(not _is_slot_settled_and_healthy(state, slot) for slot in slots)
         return cls(
             service,
             demand,
@@ -264,7 +264,7 @@ class _MovableService:
             for target in self.targets:
                 if not tasks or target.node.id == source or self._should_avoid_node(target):
                     continue
-                change = self._change_of_balance(branches, self.tallies[source], target)
+                change = self._change_of_imbalance(branches, self.tallies[source], target)
                 helps = change[:-1] < even[:-1] if own else change < even
                 better = helps and (found is None or (change, source, target.node.id) < found)
                 if better and self.demand.why_node_has_no_room(target, tasks[-1], Refusals()) is None:
@@ -280,7 +280,7 @@ class _MovableService:
         able = (each for each in others if self.demand.why_node_has_no_room(each, task, Refusals()) is None)
         best = min(
             able,
-            key=lambda each: (self._should_avoid_node(each), self._change_of_balance(branches, source, each)),
+            key=lambda each: (self._should_avoid_node(each), self._change_of_imbalance(branches, source, each)),
             default=None,
         )
         return None if best is None else Move(task, best.node.id)
@@ -304,9 +304,11 @@ class _MovableService:
         return counts
 
     def _branches_of_node(self, node: Node) -> list[BranchKey]:
-        return branches_of(node, self.preferences)
+        return spread_branches_of_node(node, self.preferences)
 
-    def _change_of_balance(self, branches: Counter[BranchKey], source: NodeTally, target: NodeTally) -> tuple[int, ...]:
+    def _change_of_imbalance(
+        self, branches: Counter[BranchKey], source: NodeTally, target: NodeTally
+    ) -> tuple[int, ...]:
         """How a move from `source` to `target` would change the balance, with one number for each level of the load.
 
         Each number is half the change of the sum of the squared loads. Negative values mean a more even load."""
@@ -322,7 +324,7 @@ class _MovableService:
         return tuple(change)
 
 
-def _may_slot_move(state: ServiceState, slot: Slot) -> bool:
+def _is_slot_settled_and_healthy(state: ServiceState, slot: Slot) -> bool:
     newest = slot.newest
     if slot.older or slot.leaving or not newest.node_id or not is_healthy(newest):
         return False

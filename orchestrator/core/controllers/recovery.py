@@ -26,7 +26,9 @@ def stack_recovered_at(snapshot: Snapshot, services: Sequence[Service], watched_
 
     Only errors after that time may fail an update. The time is infinite while a restarted service has no task yet. A
     service that stopped long before `watched_since` is ignored, because the stack has worked without it."""
-    node_ids = {task.node_id for service in services for task in _tasks_that_ran(snapshot, service)}
+    node_ids = {
+        task.node_id for service in services for task in _tasks_that_ran_unless_job_or_stopped(snapshot, service)
+    }
     changes = (
         seconds_of(node.status.since) + RECOVERY_PERIOD for node in filter(None, map(snapshot.nodes.get, node_ids))
     )
@@ -40,7 +42,7 @@ def recovered_from_restarts_at(snapshot: Snapshot, services: Iterable[Service], 
     return max((_recovered_from_downtime_at(snapshot, service, watched_since) for service in services), default=0.0)
 
 
-def nodes_with_serving_tasks(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]:
+def live_nodes_with_serving_tasks(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]:
     """The nodes that run serving tasks of these services and are not marked as down.
 
     Check that they still answer before failing an update, or the errors from a dead node are blamed on the new version."""
@@ -48,7 +50,7 @@ def nodes_with_serving_tasks(snapshot: Snapshot, services: Sequence[Service]) ->
     return [node for node in map(snapshot.nodes.get, sorted(ids)) if node and node.status.state != NODE_STATE_DOWN]
 
 
-def _tasks_that_ran(snapshot: Snapshot, service: Service) -> list[Task]:
+def _tasks_that_ran_unless_job_or_stopped(snapshot: Snapshot, service: Service) -> list[Task]:
     tasks = () if is_job(service.spec) or service.stopped else snapshot.tasks.of_service(service.id)
     return [task for task in tasks if task.status.HasField("running_since")]
 
@@ -57,7 +59,7 @@ def _recovered_from_downtime_at(snapshot: Snapshot, service: Service, watched_si
     """The wall-clock time at which the service's callers have recovered from a restart with downtime.
 
     0 unless the last old task stopped before any new one served."""
-    ran = _tasks_that_ran(snapshot, service)
+    ran = _tasks_that_ran_unless_job_or_stopped(snapshot, service)
     has_clients = bool(service.spec.routes) or any(map(client_ports, ran))
     left = {task.id: _stopped_serving_at(snapshot, task, has_clients) for task in ran}
     last = max((task for task in ran if left[task.id] < inf), key=lambda task: left[task.id], default=None)

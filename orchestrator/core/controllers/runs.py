@@ -37,9 +37,9 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.controllers.planned_times import next_planned_time, record_run
+from orchestrator.core.controllers.planned_times import next_cron_time_not_yet_run, record_run
 from orchestrator.core.controllers.service_view import ServiceState
-from orchestrator.core.queries.update_status import end_rollback
+from orchestrator.core.queries.update_status import mark_rollback_completed
 from orchestrator.core.services import revisions
 from orchestrator.core.store import Snapshot, copy_of, earliest
 from orchestrator.core.store.states import is_ended
@@ -62,7 +62,7 @@ def has_cron_schedule(service: Service) -> bool:
     return bool(service.spec.schedule.cron)
 
 
-def active_job_task(snapshot: Snapshot, service: Service) -> Task | None:
+def active_task_of_unscheduled_job(snapshot: Snapshot, service: Service) -> Task | None:
     """A task of a job without a schedule, such as a migration, that is starting, running or stopping on a node that is up.
 
     None if there is no such task, and for the jobs of `service run`."""
@@ -96,7 +96,7 @@ def is_run_requested(state: ServiceState) -> bool:
     return last is None or state.is_revision_outdated(last.revision_id)
 
 
-def skip_run(snapshot: Snapshot, service: Service, now: float) -> None:
+def skip_run_and_stop_active_runs(snapshot: Snapshot, service: Service, now: float) -> None:
     """Records a skipped run in `service`, so that the job does not run for its current spec. Its active runs stop.
 
     Does nothing if the job has a schedule, or if its last run had this spec."""
@@ -147,7 +147,7 @@ def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> U
     elif has_cron_schedule(service) and not is_isolated(state.snapshot.cluster):
         wake_at = _start_planned_run_if_due(state, service)
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:  # no running task changes
-        end_rollback(service, state.now)
+        mark_rollback_completed(service, state.now)
     over = [run for run in service.runs if run.HasField("ended_at") and run.number != service.runs[-1].number]
     for run in over[: max(0, len(over) + 1 - keep)]:
         service.runs.remove(run)
@@ -191,19 +191,19 @@ def _start_planned_run_if_due(state: ServiceState, service: Service) -> float | 
         status.cron, status.time_zone = schedule.cron, schedule.time_zone
         status.decided_until.CopyFrom(timestamp(max(now, seconds_of(status.decided_until))))
         status.ClearField("ran")
-    planned = next_planned_time(service, seconds_of(status.decided_until))
+    planned = next_cron_time_not_yet_run(service, seconds_of(status.decided_until))
     too_old = now - catch_up_of(schedule)
     if planned is not None and planned < too_old:
         status.missed.CopyFrom(timestamp(planned))
         status.decided_until.CopyFrom(timestamp(too_old))
-        planned = next_planned_time(service, too_old)
+        planned = next_cron_time_not_yet_run(service, too_old)
     if planned is None or planned > now:
         return planned
     active = sum(not run.HasField("ended_at") for run in service.runs)
     replaces = schedule.concurrency == CONCURRENCY_POLICY_REPLACE
     if not replaces and active >= (MAX_CONCURRENT_RUNS if schedule.concurrency == CONCURRENCY_POLICY_ALLOW else 1):
         return None  # the end of a run leads to the next round
-    while replaces and (later := next_planned_time(service, planned)) is not None and later <= now:
+    while replaces and (later := next_cron_time_not_yet_run(service, planned)) is not None and later <= now:
         planned = later
     status.decided_until.CopyFrom(timestamp(planned))
     record_run(service, planned)

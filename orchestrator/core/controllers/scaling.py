@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
 
 from orchestrator.core.queries.pods import revision_with_listed_sidecars, sidecars_of
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused
-from orchestrator.core.scheduler.deadlocks import would_fit_without_revision
+from orchestrator.core.scheduler.deadlocks import is_blocked_only_by_revision
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_ended, is_serving, is_unplaceable, is_wanted
 from orchestrator.stacks.states import has_outcome
@@ -125,7 +125,7 @@ def _do_tasks_block_placement(snapshot: Snapshot, tasks: Sequence[Task], other: 
             continue
         spec = (revision_with_listed_sidecars(snapshot, task) or other).spec.task
         if any(
-            would_fit_without_revision(snapshot, task, spec, snapshot.nodes[node], revision)
+            is_blocked_only_by_revision(snapshot, task, spec, snapshot.nodes[node], revision)
             for node, revision in places
         ):
             return True
@@ -143,13 +143,13 @@ def recommend_replicas(
 
     `now` is the wall-clock time, and `at` the monotonic one."""
     current, wishes = current_replicas(service), []
-    for needed, is_complete, reason in _replicas_needed_per_target(snapshot, service, load, now):
+    for needed, is_complete, reason in _replicas_needed_per_metric(snapshot, service, load, now):
         replicas = current if abs(needed - current) <= TOLERANCE * current else math.ceil(round(needed, 6))
         wishes.append(ReplicaRecommendation(at, replicas if is_complete else max(replicas, current), reason))
     return max(wishes, key=lambda wish: wish.replicas)
 
 
-def _replicas_needed_per_target(
+def _replicas_needed_per_metric(
     snapshot: Snapshot, service: Service, load: Load, now: float
 ) -> Iterator[tuple[float, bool, str]]:
     """Yields one tuple for each autoscaling target: the tasks needed, whether all metrics are there, and the reason."""
@@ -185,7 +185,7 @@ def recent_recommendations(
     return [*(recent or [ReplicaRecommendation(wish.at, current_replicas(service))]), wish]
 
 
-def change_replica_count(service: Service, wishes: Sequence[ReplicaRecommendation]) -> list[Change]:
+def plan_replica_count_change(service: Service, wishes: Sequence[ReplicaRecommendation]) -> list[Change]:
     """The change that sets the number of replicas from the recent recommendations. Empty if the count stays."""
     current = current_replicas(service)
     chosen = min(reversed(wishes[-2:]), key=lambda wish: wish.replicas)

@@ -23,7 +23,7 @@ from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.scheduler.members import QuorumMemberCounts, destination_node_of
 from orchestrator.core.scheduler.spread import nodes_with_repeated_failures
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.companions import services_sharing_volumes
+from orchestrator.core.volumes.companions import services_that_must_share_node
 from orchestrator.core.volumes.copies import can_receive_volume
 from orchestrator.core.volumes.directories import directories_pinning_task
 from orchestrator.core.volumes.slot_data import placeholder_task
@@ -50,15 +50,17 @@ def plan_quorum_member_moves(
         options = []
         for number, member in enumerate(left):
             crowds = QuorumMemberCounts(snapshot, places, [member.id])
-            here = crowds.on_node_and_in_zone(snapshot.nodes[member.node_id])
+            here = crowds.count_on_node_and_in_zone(snapshot.nodes[member.node_id])
             failing = nodes_with_repeated_failures(snapshot, snapshot.revisions[member.service.revision_id], now)
             for node in snapshot.nodes:
                 if (
-                    crowds.on_node_and_in_zone(node) < here
+                    crowds.count_on_node_and_in_zone(node) < here
                     and node.id not in failing
-                    and _member_fits_node(snapshot, member, node)
+                    and _can_node_take_member_and_volumes(snapshot, member, node)
                 ):
-                    gain = tuple(new - old for new, old in zip(crowds.on_node_and_in_zone(node), here, strict=True))
+                    gain = tuple(
+                        new - old for new, old in zip(crowds.count_on_node_and_in_zone(node), here, strict=True)
+                    )
                     options.append((gain, tally_node(snapshot, node).tasks, node.id, -number))
         if not options:
             return
@@ -86,11 +88,12 @@ def _can_member_move(snapshot: Snapshot, member: QuorumMember, peers: set[str]) 
         return all(each.read_only or not holds_data(each) for each in service.spec.task.container.mounts)
     is_shared = current_replicas(service) > 1 and not all(map(is_for_slot, volumes))
     return (
-        not is_shared and len(peers.intersection(each.id for each in services_sharing_volumes(snapshot, service))) <= 1
+        not is_shared
+        and len(peers.intersection(each.id for each in services_that_must_share_node(snapshot, service))) <= 1
     )
 
 
-def _member_fits_node(snapshot: Snapshot, member: QuorumMember, node: Node) -> bool:
+def _can_node_take_member_and_volumes(snapshot: Snapshot, member: QuorumMember, node: Node) -> bool:
     demand, task = (
         all_node_requirements(snapshot, member.service.id, member.service.spec.task),
         member.serving or Task(),

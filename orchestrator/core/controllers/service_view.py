@@ -53,9 +53,13 @@ from orchestrator.core.queries.pods import (
 )
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.singletons import may_hold_lease
-from orchestrator.core.queries.task_networks import is_ingress, needs_ingress
+from orchestrator.core.queries.task_networks import is_ingress_port, needs_ingress
 from orchestrator.core.services import sole_writers
-from orchestrator.core.services.revisions import differs_only_in_constraints, may_stay_on_node, requires_new_tasks
+from orchestrator.core.services.revisions import (
+    constraints_let_task_stay_on_node,
+    differs_only_in_constraints,
+    requires_new_tasks,
+)
 from orchestrator.core.services.roles import with_data_role
 from orchestrator.core.services.update_defaults import default_update_order
 from orchestrator.core.services.upgrades import DataSettings
@@ -164,7 +168,7 @@ class ServiceState:
 
     @cached_property
     def _host_ports(self) -> list[PortConfig]:
-        return [port for port in self.service.spec.ports if not is_ingress(port)]
+        return [port for port in self.service.spec.ports if not is_ingress_port(port)]
 
     @cached_property
     def _ingress_id(self) -> str:
@@ -186,7 +190,7 @@ class ServiceState:
         for task in tasks:
             if is_wanted(task):
                 slot.current.append(task)
-            elif not self.has_released_slot(task):
+            elif not self.no_longer_blocks_successor(task):
                 slot.leaving.append(task)
         return slot
 
@@ -199,7 +203,7 @@ class ServiceState:
         """The path at which the service's tasks write to an anonymous volume. Empty if they do not."""
         return anonymous.path_with_inherited_data(self.snapshot, self.service)
 
-    def why_stop_first(self, key: SlotKey) -> str:
+    def why_anonymous_data_forces_stop_first(self, key: SlotKey) -> str:
         """A message that says why the slot's old task must stop first: the next task may inherit its anonymous volume.
 
         Empty if no task has written to such a volume. The slot's own tasks are checked before the whole service, because a
@@ -214,7 +218,7 @@ class ServiceState:
         return bool(anonymous.anonymous_volumes_pinning_slot(self.snapshot, self.service, key))
 
     @cached_property
-    def _has_per_slot_volumes(self) -> bool:
+    def _may_have_per_slot_volumes(self) -> bool:
         has_namesakes = bool(self.snapshot.volumes.namesakes_used_by_service(self.service.spec.name))
         return has_templated_mounts(self.spec_with_sidecars) or has_namesakes or self.has_anonymous_data
 
@@ -232,7 +236,7 @@ class ServiceState:
         }
 
     def node_condition(self, task: Task) -> NodeCondition:
-        key = task.node_id, task.slot if self._has_per_slot_volumes else 0
+        key = task.node_id, task.slot if self._may_have_per_slot_volumes else 0
         found = self._conditions.get(key)
         if found is None:
             found = self._conditions[key] = self._find_node_condition(*key)
@@ -295,7 +299,7 @@ class ServiceState:
             return NodeCondition.DATA_MOVING if moving[node_id] else NodeCondition.OK
         return NodeCondition.DRAINING if node.spec.availability == AVAILABILITY_DRAIN else NodeCondition.OK
 
-    def has_released_slot(self, task: Task) -> bool:
+    def no_longer_blocks_successor(self, task: Task) -> bool:
         """Whether an old task no longer keeps its successor from starting, because it has stopped or its node is lost.
 
         A task with a lease blocks its successor for as long as it may hold that lease."""
@@ -354,7 +358,10 @@ class ServiceState:
             old = self.snapshot.revisions.get(task.revision_id)
             self._constrained[task.revision_id] = old is not None and differs_only_in_constraints(self.revision, old)
         node = self.snapshot.nodes.get(task.node_id)
-        return not (self._constrained[task.revision_id] and may_stay_on_node(node, task, self.revision.spec.task))
+        return not (
+            self._constrained[task.revision_id]
+            and constraints_let_task_stay_on_node(node, task, self.revision.spec.task)
+        )
 
     def is_outdated(self, task: Task) -> bool:
         """Whether the task must be replaced, because the service's spec, singleton label, ports or sidecars have changed."""

@@ -18,7 +18,7 @@ from orchestrator.core.controllers.modes.stopped import restore_stop_expires_at,
 from orchestrator.core.controllers.one_offs import one_off_removal_time
 from orchestrator.core.controllers.pace import HandoverLimiter
 from orchestrator.core.controllers.pods.tasks import reconcile_sidecar, update_sidecar_lists
-from orchestrator.core.controllers.pods.updates import update_sidecar_statuses
+from orchestrator.core.controllers.pods.updates import sync_update_statuses_in_pod
 from orchestrator.core.controllers.reaper import reap_service
 from orchestrator.core.controllers.service_view import ServiceView, Slot
 from orchestrator.core.controllers.slots import reconcile_slot
@@ -26,7 +26,7 @@ from orchestrator.core.controllers.updates import UpdateDecision, reconcile_upda
 from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.services.update_defaults import is_urgent_rollback
 from orchestrator.core.store import Create, Decision, Snapshot, Update, copy_of, earliest
-from orchestrator.core.volumes.anonymous import mark_abandoned_successors, mark_interchangeable_tasks
+from orchestrator.core.volumes.anonymous import mark_abandoned_successors, update_interchangeable_flags
 
 
 def reconcile_service(
@@ -99,7 +99,7 @@ def _mark_interchangeable_tasks(view: ServiceView, slots: list[Slot]) -> list[Up
     """Records in each task whether the service's replicas are interchangeable.
 
     If they are, a new task may start with empty anonymous volumes instead of inheriting those of its slot."""
-    return mark_interchangeable_tasks(view.snapshot, view.service, [task for slot in slots for task in slot.current])
+    return update_interchangeable_flags(view.snapshot, view.service, [task for slot in slots for task in slot.current])
 
 
 def _copy_project_paths_to_tasks(service: Service, slots: list[Slot]) -> list[Update]:
@@ -121,13 +121,13 @@ def _reconcile_pod(view: ServiceView, slots: list[Slot], agenda: Agenda) -> Deci
         return reconcile_sidecar(view, main)
     if any(_are_dependencies_newly_met(view, sidecar) for sidecar in view.sidecars):
         return Decision()  # this round releases the sidecar, and the next one deploys the whole pod
-    if corrections := (*update_sidecar_lists(view, slots), *update_sidecar_statuses(view, slots)):
+    if corrections := (*update_sidecar_lists(view, slots), *sync_update_statuses_in_pod(view, slots)):
         agenda.reopen_slots(slots)
         return Decision(corrections)  # all else depends on them
-    return _reconcile_slots(view, slots, agenda)
+    return _reconcile_slots_update_and_canary(view, slots, agenda)
 
 
-def _reconcile_slots(view: ServiceView, slots: list[Slot], agenda: Agenda) -> Decision:
+def _reconcile_slots_update_and_canary(view: ServiceView, slots: list[Slot], agenda: Agenda) -> Decision:
     service, mode = view.service, mode_of(view.service)
     if service.waiting and not service.stopped:
         replicas = [slot for slot in slots if slot.current and not slot.is_canary]

@@ -32,9 +32,9 @@ from orchestrator.core.controllers.error_rates import ENOUGH_REQUESTS, MIN_ERROR
 from orchestrator.core.controllers.recovery import RECOVERY_PERIOD, stack_recovered_at
 from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.queries.roles import may_fail_with_stack
+from orchestrator.core.queries.roles import may_be_blamed_for_stack_problem
 from orchestrator.core.queries.stacks import services_in_same_stack
-from orchestrator.core.services.site_watch import MAX_EXTENSION, site_watch_ends_at, site_watch_of
+from orchestrator.core.services.site_watch import MAX_EXTENSION, site_watch_of, unextended_site_watch_ends_at
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import is_live, is_serving
 
@@ -106,7 +106,7 @@ def _error_rate_of_service(traffic: SiteTraffic, window: float, site_id: str) ->
 # ------------------------------------------------------------------------------------------------------------ baselines
 
 
-def _is_replacing_tasks(snapshot: Snapshot, service: Service) -> bool:
+def _is_updating_or_waiting_to_update(snapshot: Snapshot, service: Service) -> bool:
     """Whether an update is replacing the service's tasks, or waits for a dependency to do so."""
     if service.waiting and not service.update_status.state:
         tasks = snapshot.tasks.of_service(service.id)
@@ -122,7 +122,7 @@ def _needs_baseline_error_rates(snapshot: Snapshot, service: Service) -> bool:
     return (
         can_fail
         and has_own_update
-        and _is_replacing_tasks(snapshot, service)
+        and _is_updating_or_waiting_to_update(snapshot, service)
         and bool(_routed_services_to_check(snapshot, service))
     )
 
@@ -140,11 +140,12 @@ def _routed_services_to_check(snapshot: Snapshot, service: Service) -> list[Serv
 
 def _is_changing_together_with(snapshot: Snapshot, other: Service, service: Service) -> bool:
     return other.id != service.id and (
-        _is_replacing_tasks(snapshot, other) or _has_job_run_since_change(snapshot, other, service)
+        _is_updating_or_waiting_to_update(snapshot, other)
+        or _has_unscheduled_job_run_since_change(snapshot, other, service)
     )
 
 
-def _has_job_run_since_change(snapshot: Snapshot, job: Service, service: Service) -> bool:
+def _has_unscheduled_job_run_since_change(snapshot: Snapshot, job: Service, service: Service) -> bool:
     """Whether a job without a schedule, such as a migration, has begun a run since the service was changed."""
     changed_at = seconds_of(snapshot.revisions[service.revision_id].meta.created_at)
     return not job.spec.HasField("schedule") and any(seconds_of(run.started_at) >= changed_at for run in job.runs)
@@ -205,7 +206,7 @@ def _find_verdict(
     if failure and now >= counts_from and _may_blame_update_for_errors(snapshot, service):
         return types.Verdict(failure=failure)
     extension = MAX_EXTENSION if is_suspect and counts_from < inf else 0.0
-    return types.Verdict() if now >= site_watch_ends_at(service) + extension else None
+    return types.Verdict() if now >= unextended_site_watch_ends_at(service) + extension else None
 
 
 def _error_rates_by_window(
@@ -216,7 +217,8 @@ def _error_rates_by_window(
     If a job has run since the change, the responses of old tasks are ignored. That job may be a migration that broke the
     old version, and a rollback would not repair that."""
     follows_job = any(
-        _has_job_run_since_change(snapshot, job, service) for job in services_in_same_stack(snapshot, service)
+        _has_unscheduled_job_run_since_change(snapshot, job, service)
+        for job in services_in_same_stack(snapshot, service)
     )
     rates = {}
     for window in WINDOWS:
@@ -245,7 +247,7 @@ def _may_blame_update_for_errors(snapshot: Snapshot, service: Service) -> bool:
     if not any(is_serving(task) and seconds_of(task.meta.created_at) >= began for task in tasks):
         return False
     others = (each for each in services_in_same_stack(snapshot, service) if site_watch_of(each) and not each.waiting)
-    return may_fail_with_stack(snapshot, service, others)
+    return may_be_blamed_for_stack_problem(snapshot, service, others)
 
 
 # ------------------------------------------------------------------------------------------------------------ rollbacks

@@ -100,9 +100,9 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     if slot.older and (at := time_to_drop_successor(view, slot.newest, slot.older[-1])) is not None:
         dropped = stop_task(slot.newest) if slot.newest.node_id else Remove(kinds.TASK, slot.newest.id)
         return Decision((dropped,)) if at <= view.now else Decision(wake_at=at)
-    if _must_drop_new_task(view, slot):
+    if _must_drop_successor_of_paused_update(view, slot):
         return Decision((stop_task(slot.newest),))
-    if _have_errors_paused_update(view, slot.newest) and (revision_id := _newest_working_old_revision(view)):
+    if _is_rejected_task_of_paused_update(view, slot.newest) and (revision_id := _newest_working_old_revision(view)):
         successor = view.new_task(slot.key, revision_id=revision_id, desired=_desired_state_of_replacement(view, slot))
         return Decision((*map(stop_task, slot.current), successor))
     newest, older = slot.newest, list(_keep_or_stop_older_tasks(view, slot, plan))
@@ -116,7 +116,7 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     older = [task for task in older if view.node_condition(task) is not NodeCondition.DATA_MOVING]
     condition = view.node_condition(newest)
     if is_ended(newest):
-        _restart_exited_task(view, slot, older, plan, limiter)
+        _restart_exited_task_if_due(view, slot, older, plan, limiter)
     elif condition in (NodeCondition.LOST, NodeCondition.GONE):
         _replace_task_on_lost_node(view, slot, newest, older, plan)
     elif condition is NodeCondition.DATA_MOVING:
@@ -140,14 +140,14 @@ def _advance_takeover(
             [stop_task(newest)] if older else [stop_task(newest), _create_successor(view, slot, newest, older, 0)]
         )
     elif older:
-        _stop_replaced_tasks(view, newest, older, plan, limiter)
+        _stop_older_tasks_or_stuck_successor(view, newest, older, plan, limiter)
     elif (
         newest.desired_state == TASK_STATE_READY
         and newest.node_id
         and any(map(view.must_wait_for_node_of, slot.leaving))
     ):
         # Only a task without a node can show why it waits.
-        plan.changes += _replace_successor(view, slot, _revision_for_successor(view, newest))
+        plan.changes += _stop_successor_and_replace_if_prepared(view, slot, _revision_for_successor(view, newest))
     elif newest.desired_state == TASK_STATE_READY and not slot.leaving and not plan.changes:
         plan.changes.append(SetDesiredState(newest.id, TASK_STATE_RUNNING))
 
@@ -161,7 +161,7 @@ def needs_no_action(view: ServiceView, slot: Slot) -> bool:
         and newest.desired_state == TASK_STATE_RUNNING
         and view.node_condition(newest) is NodeCondition.OK
         and (not is_ended(newest) or restart_at(newest, slot.tasks, view.restart_policy_of(newest)) is None)
-        and not _have_errors_paused_update(view, newest)
+        and not _is_rejected_task_of_paused_update(view, newest)
     )
 
 
@@ -192,7 +192,7 @@ def _would_successor_miss_data(view: ServiceView, slot: Slot, older: list[Task])
     return is_apart or (is_placed and anonymous.was_placed_without_its_data(view.snapshot, newest, view.now))
 
 
-def _must_drop_new_task(view: ServiceView, slot: Slot) -> bool:
+def _must_drop_successor_of_paused_update(view: ServiceView, slot: Slot) -> bool:
     """Whether the slot's new task must stop and the old one stay, because the update paused before the new one
     worked."""
     if (
@@ -208,7 +208,7 @@ def _must_drop_new_task(view: ServiceView, slot: Slot) -> bool:
     return newest.desired_state == TASK_STATE_READY or not is_healthy(newest) or not has_passed
 
 
-def _have_errors_paused_update(view: ServiceView, task: Task) -> bool:
+def _is_rejected_task_of_paused_update(view: ServiceView, task: Task) -> bool:
     """Whether the service's update is paused, and this new task was rejected for too many 5xx responses.
 
     Such a task is replaced by one of the old version. False for a canary's task, because a paused canary gets no
@@ -232,7 +232,7 @@ def _newest_working_old_revision(view: ServiceView) -> str:
     return max(usable, key=lambda revision: revision.number).id if usable else ""
 
 
-def _restart_exited_task(
+def _restart_exited_task_if_due(
     view: ServiceView, slot: Slot, older: list[Task], plan: _SlotPlan, limiter: HandoverLimiter
 ) -> None:
     newest = slot.newest
@@ -293,7 +293,7 @@ def _replace_task_on_draining_node(
     view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _SlotPlan
 ) -> None:
     if older:
-        plan.changes += _replace_successor(view, slot, _revision_for_successor(view, newest))
+        plan.changes += _stop_successor_and_replace_if_prepared(view, slot, _revision_for_successor(view, newest))
     elif newest.status.state < TASK_STATE_RUNNING:
         plan.changes += [stop_task(newest), _create_successor(view, slot, newest, older, newest.consecutive_failures)]
     else:
@@ -314,7 +314,7 @@ def _update_order_for_drain(view: ServiceView, task: Task) -> UpdateOrder.ValueT
     return order if shared_mounts(mounts) else UPDATE_ORDER_START_FIRST
 
 
-def _stop_replaced_tasks(
+def _stop_older_tasks_or_stuck_successor(
     view: ServiceView, newest: Task, older: list[Task], plan: _SlotPlan, limiter: HandoverLimiter
 ) -> None:
     """Stops the older tasks if the newest can take over. Until then they keep serving."""
@@ -387,7 +387,7 @@ def _desired_state_of_replacement(view: ServiceView, slot: Slot) -> TaskState.Va
 
 
 def _may_still_be_running(view: ServiceView, task: Task) -> bool:
-    return is_live(task) and task.status.state >= TASK_STATE_ASSIGNED and not view.has_released_slot(task)
+    return is_live(task) and task.status.state >= TASK_STATE_ASSIGNED and not view.no_longer_blocks_successor(task)
 
 
 def _create_successor_beside_old(
@@ -400,7 +400,7 @@ def _create_successor_beside_old(
     runs_once = view.never_overlaps_tasks or any(task.lease for task in slot.current)
     if order != UPDATE_ORDER_START_FIRST or runs_once or any(map(sidecar_forces_stop_first, view.sidecars)):
         return [view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)]
-    if reason := view.why_stop_first(slot.key):
+    if reason := view.why_anonymous_data_forces_stop_first(slot.key):
         prepared = view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)
         assert isinstance(prepared.object, Task)
         prepared.object.stop_first_reason = reason
@@ -411,7 +411,7 @@ def _create_successor_beside_old(
     return [view.new_task(slot.key, revision_id=revision_id)]
 
 
-def _replace_successor(view: ServiceView, slot: Slot, revision_id: str) -> list[Change]:
+def _stop_successor_and_replace_if_prepared(view: ServiceView, slot: Slot, revision_id: str) -> list[Change]:
     """Replaces the newest task, which has not taken over yet, by another successor."""
     newest = slot.newest
     if newest.desired_state == TASK_STATE_READY:
@@ -427,7 +427,7 @@ def _desired_state_of_retry(view: ServiceView, slot: Slot, successor: Task) -> T
 
     READY if the new task must inherit an anonymous volume. RUNNING if `successor` had to fall back to stop-first, for example
     because no node had room for both tasks; the new task then tries start-first again. Otherwise that of `successor`."""
-    if view.why_stop_first(slot.key):
+    if view.why_anonymous_data_forces_stop_first(slot.key):
         return TASK_STATE_READY
     return TASK_STATE_RUNNING if successor.stop_first_reason else successor.desired_state
 
@@ -441,7 +441,7 @@ def begin_slot_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueTyp
         # In one step, or a drain that waits would create a successor with the old spec again and again.
         return [stop_task(newest), *_create_successor_beside_old(view, slot, "", order)]
     if slot.older:  # the previous update has not finished in this slot
-        return _replace_successor(view, slot, "")
+        return _stop_successor_and_replace_if_prepared(view, slot, "")
     if is_ended(newest) or newest.status.state < TASK_STATE_ASSIGNED:
         return [stop_task(newest), view.new_task(slot.key, desired=_desired_state_of_replacement(view, slot))]
     return _create_successor_beside_old(view, slot, "", order)

@@ -50,7 +50,7 @@ def stall_reason(snapshot: Snapshot, service: Service, now: float) -> str:
         newest = next((task for task in reversed(tasks) if is_wanted(task)), None)
         reason = (
             ""
-            if newest is None or is_of_earlier_run(service, newest)
+            if newest is None or is_superseded_job_task(service, newest)
             else _why_not_running(snapshot, newest, tasks, now)
         )
         if newest is not None and reason:
@@ -62,7 +62,7 @@ def stall_reason(snapshot: Snapshot, service: Service, now: float) -> str:
     )
 
 
-def is_of_earlier_run(service: Service, task: Task) -> bool:
+def is_superseded_job_task(service: Service, task: Task) -> bool:
     """Whether a job's task has exited, and a later run or a change of the job has superseded it."""
     if not service.runs or not is_ended(task):
         return False
@@ -82,11 +82,11 @@ def task_stall_reason(snapshot: Snapshot, task: Task, now: float) -> str:
         return _why_not_running(snapshot, task, slot, now)
     service = snapshot.services.get(task.service_id)
     is_newest = task.id == next((other.id for other in reversed(slot) if is_wanted(other)), "")
-    remark = why_slot_has_two_tasks(snapshot, service, slot, now) if service is not None and is_newest else ""
+    remark = describe_pending_replacement(snapshot, service, slot, now) if service is not None and is_newest else ""
     return _why_not_running(snapshot, task, slot, now) or remark
 
 
-def why_slot_has_two_tasks(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: float) -> str:
+def describe_pending_replacement(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: float) -> str:
     """Says that a slot's new task waits for the old one to stop, or how long it must run before it replaces the old one.
 
     Empty if neither applies. `tasks` are those of the slot, oldest first."""

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from swarm.v1.types_pb2 import TASK_STATE_NEW, Egress, TaskLimits
 
-from orchestrator.core.queries.team_rules import limits_for, limits_on_node, set_limits
+from orchestrator.core.queries.team_rules import limits_with_node_isolation, set_limits, team_and_clone_limits_for
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_ended
 
@@ -14,9 +14,9 @@ def update_team_limits(snapshot: Snapshot) -> Iterator[Change]:
 
     New tasks are left out, because the allocator and the scheduler set their limits."""
     for service in snapshot.services:
-        of_service = limits_for(snapshot, service.spec.name)
+        of_service = team_and_clone_limits_for(snapshot, service.spec.name)
         for task in snapshot.tasks.of_service(service.id):
-            limits = _limits_to_store(task.team_limits, limits_on_node(snapshot, task.node_id, of_service))
+            limits = _limits_to_store(task.team_limits, limits_with_node_isolation(snapshot, task.node_id, of_service))
             if task.team_limits != limits and task.status.state > TASK_STATE_NEW and not is_ended(task):
                 renewed = copy_of(task)
                 set_limits(renewed, limits)

@@ -57,8 +57,8 @@ from orchestrator.core.services.failure_actions import undo_only_first_edit
 from orchestrator.core.services.site_watch import (
     MAX_EXTENSION,
     last_old_task_stopped_at,
-    site_watch_ends_at,
     site_watch_of,
+    unextended_site_watch_ends_at,
 )
 from orchestrator.core.services.update_defaults import active_update_config, max_slots_updating_at_once
 from orchestrator.core.services.verdicts import (
@@ -69,12 +69,12 @@ from orchestrator.core.services.verdicts import (
 )
 from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.core.store.states import (
+    has_lost_readiness,
     is_ended,
     is_healthy,
     is_live,
     is_stuck,
     is_unplaceable,
-    is_unready,
     is_wanted,
     waits_for_predecessors_address,
 )
@@ -123,10 +123,10 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
         return _advance_update(view, started, slots, [Update(started)])
     if state in IN_PROGRESS:
         return _advance_update(view, view.service, slots, [])
-    return _resume_paused_rollback_if_proven(view) if state == UPDATE_STATE_ROLLBACK_PAUSED else UpdateDecision()
+    return _resume_paused_rollback_if_tasks_work(view) if state == UPDATE_STATE_ROLLBACK_PAUSED else UpdateDecision()
 
 
-def _resume_paused_rollback_if_proven(view: ServiceView) -> UpdateDecision:
+def _resume_paused_rollback_if_tasks_work(view: ServiceView) -> UpdateDecision:
     """Resumes a paused rollback once all tasks have the restored spec and have worked for the monitor period."""
     service = view.service
     tasks = list(filter(is_wanted, view.snapshot.tasks.of_service(service.id)))
@@ -191,7 +191,10 @@ def _advance_update(
     if progress.outdated:
         due = [slot for slot in progress.outdated if view.crash_watch_ends_at is None or not is_healthy(slot.newest)]
         chosen = _slots_to_update_now(
-            view, _in_update_order(view, slots, due), progress, max_slots_updating_at_once(service, total)
+            view,
+            _replaceable_slots_in_update_order(view, slots, due),
+            progress,
+            max_slots_updating_at_once(service, total),
         )
         if forms_quorum(view.snapshot, service):
             chosen = max(chosen, _slots_to_repair_for_majority(view, slots, due), key=len)
@@ -202,10 +205,10 @@ def _advance_update(
     is_under_way = progress.unfinished > excused or progress.in_flight > progress.delayed
     if is_under_way or progress.watched or view.crash_watch_ends_at or nodes_keeping_old_tasks(view.snapshot, service):
         return UpdateDecision(tuple(changes), earliest([wake_at, *progress.watched]))
-    return _finish_update(view, service, changes)
+    return _complete_update_after_final_checks(view, service, changes)
 
 
-def _finish_update(view: ServiceView, service: Service, changes: list[Change]) -> UpdateDecision:
+def _complete_update_after_final_checks(view: ServiceView, service: Service, changes: list[Change]) -> UpdateDecision:
     """Completes an update that has replaced all tasks, unless it must still wait for the checks of 5xx rates and alerts."""
     changed = copy_of(service)
     deadline = earliest(
@@ -228,7 +231,7 @@ def _advance_stack_error_rate_check(view: ServiceView, service: Service) -> floa
         return None
     if not watch.HasField("old_stopped_at"):
         watch.old_stopped_at.CopyFrom(timestamp(last_old_task_stopped_at(view.snapshot, service, view.now)))
-    deadline = site_watch_ends_at(service) + MAX_EXTENSION + VERDICT_TIMEOUT
+    deadline = unextended_site_watch_ends_at(service) + MAX_EXTENSION + VERDICT_TIMEOUT
     return deadline if deadline > view.now else None
 
 
@@ -254,7 +257,9 @@ def _slots_to_repair_for_majority(view: ServiceView, slots: Sequence[Slot], outd
     return broken[: max(0, majority_of(len(slots)) - (len(slots) - len(broken)))]
 
 
-def _in_update_order(view: ServiceView, slots: Sequence[Slot], outdated: Sequence[Slot]) -> list[Slot]:
+def _replaceable_slots_in_update_order(
+    view: ServiceView, slots: Sequence[Slot], outdated: Sequence[Slot]
+) -> list[Slot]:
     """The outdated slots, in the order in which to update them.
 
     Slots that do not work come first. A service that starts its replicas in order replaces a healthy slot only while all
@@ -315,7 +320,7 @@ def _add_running_slot_to_progress(
     view: ServiceState, service: Service, slot: Slot, delay: float, progress: _UpdateProgress
 ) -> None:
     newest = slot.newest
-    if is_unready(newest):
+    if has_lost_readiness(newest):
         if (until := readiness_deadline(service, newest)) > view.now:
             progress.in_flight += 1
             progress.settling += [until] if until < inf else []

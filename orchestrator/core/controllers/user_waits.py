@@ -24,7 +24,7 @@ def find_task_awaiting_user(snapshot: Snapshot, services: Iterable[Service], now
     """A task that waits for a user, and without which one of these services cannot converge."""
     waiting = [
         task
-        for service in _with_awaited_services(snapshot, services, now)
+        for service in _services_and_their_prerequisites(snapshot, services, now)
         for task in _tasks_awaiting_user(snapshot, service, now)
     ]
     if not waiting:
@@ -34,7 +34,7 @@ def find_task_awaiting_user(snapshot: Snapshot, services: Iterable[Service], now
     return next((task for task in waiting if task.id not in outdated), None)
 
 
-def _with_awaited_services(snapshot: Snapshot, services: Iterable[Service], now: float) -> Iterator[Service]:
+def _services_and_their_prerequisites(snapshot: Snapshot, services: Iterable[Service], now: float) -> Iterator[Service]:
     """Yields these services and, recursively, the first unmet dependency of each and the main service of each sidecar."""
     left, seen = list(services), set()
     for service in left:  # the list grows
@@ -53,7 +53,9 @@ def _tasks_awaiting_user(snapshot: Snapshot, service: Service, now: float) -> li
     Only tasks that the service's rollout waits for are included, and none that an update is about to replace. Empty while
     the service is stopped or is about to scale down."""
     found = {
-        task.id for task in snapshot.tasks.with_problems(service.id) if needs_user_decision(task) and is_live(task)
+        task.id
+        for task in snapshot.tasks.not_running_with_problems(service.id)
+        if needs_user_decision(task) and is_live(task)
     }
     if not found or service.stopped or (revision := snapshot.revisions.get(service.revision_id)) is None:
         return []

@@ -165,7 +165,7 @@ class Dispatcher:
         session_id = f"{int(self.clock.wall() * 1000):013x}-{self._ids()}"
         settings = self._settings.for_node(node_id)
         start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
-        outbox = Outbox(start, lambda: self._all_assignments_of(session), self._schedule_outbox)
+        outbox = Outbox(start, lambda: self._build_full_assignments(session), self._schedule_outbox)
         session: AgentSession = AgentSession(node_id, session_id, hello, outbox, settings=settings)
         session.index_to_acknowledge = self.assignments.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
@@ -277,7 +277,7 @@ class Dispatcher:
             self._leader_contact.record_heartbeat(self.clock.monotonic())
         if period is not None and period != self._period_from_leader:
             self._period_from_leader = period
-            self._update_settings(())
+            self._send_changed_settings(())
         if not had_one:
             self.pulse.beat()
 
@@ -344,7 +344,7 @@ class Dispatcher:
         return {
             "assignments": self._watch_store,
             "network acknowledgements": self._send_implicit_acks,
-            "send queue": self._release_outboxes,
+            "send queue": self._let_outboxes_send,
             "node reports": self._run_link_to_each_leader,
             "leader contact": self._end_sessions_if_leader_is_silent,
         }
@@ -375,7 +375,7 @@ class Dispatcher:
             self._implicit_acks_due.set()
         if keys is None or any(kind in SETTINGS_KINDS for kind, _ in keys):
             node_ids = None if keys is None else [id_ for kind, id_ in keys if kind is kinds.NODE]
-            self._update_settings(node_ids)
+            self._send_changed_settings(node_ids)
             self._end_sessions_of_removed_nodes(node_ids)
         if self._leader_link is not None:
             self._leader_link.assignments_changed(diff)
@@ -416,7 +416,7 @@ class Dispatcher:
         if self._queue.ready_at() < ready_at:
             self._enqueued.beat()
 
-    async def _release_outboxes(self) -> None:
+    async def _let_outboxes_send(self) -> None:
         """Lets the sessions send their queued messages, at the pace that the send queue sets."""
         while True:
             delay = self._queue.ready_at() - self.clock.monotonic()
@@ -452,7 +452,7 @@ class Dispatcher:
                 if self.assignments.index > index and self.assignments.stopping_nodes:
                     self._implicit_acks_due.set()
 
-    def _all_assignments_of(self, session: AgentSession) -> tuple[int, int, list[bytes]]:
+    def _build_full_assignments(self, session: AgentSession) -> tuple[int, int, list[bytes]]:
         """Builds the content of a message that replaces all of the agent's assignments: the epoch, the index and the objects.
 
         It first applies pending store events. Afterwards it discards the digests that the agent sent when it connected.
@@ -469,7 +469,7 @@ class Dispatcher:
                     dispatcher.SESSION_END_REASON_REMOVED, f"node {session.node_id} was removed from the swarm"
                 )
 
-    def _update_settings(self, node_ids: Iterable[str] | None) -> None:
+    def _send_changed_settings(self, node_ids: Iterable[str] | None) -> None:
         """Sends changed settings to the sessions of these nodes. None means that any node may have changed."""
         if self._settings.update(self.snapshot, self.period):
             node_ids = None

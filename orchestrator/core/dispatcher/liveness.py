@@ -157,7 +157,7 @@ class HeartbeatDeadlines:
         for node_id, deadline in self._deadlines.items():
             self._deadlines[node_id] = max(deadline, now + longer)
 
-    def late_nodes(self, now: float) -> list[str]:
+    def late_or_disconnected_nodes(self, now: float) -> list[str]:
         """The nodes to probe: those that have been silent for half of the timeout, and those without a connection."""
         limit = now + self.timeout / 2
         if limit < self._earliest:
@@ -191,7 +191,7 @@ class HeartbeatDeadlines:
                 self._deadlines = {node_id: at + absence for node_id, at in self._deadlines.items()}
                 self._broken = {node_id: at + absence for node_id, at in self._broken.items()}
         self._checked_at = now
-        late, nodes = self.late_nodes(now), len(self._deadlines)
+        late, nodes = self.late_or_disconnected_nodes(now), len(self._deadlines)
         slow = set(slow) - self._refused
         if len(slow) >= max(MASS_SILENCE_NODES, SLOW_SHARE * nodes):
             self._many_slow = now

@@ -33,7 +33,7 @@ from swarm.rules.upgrade_routes import agent_refusal, is_too_old
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
-from orchestrator.core.dispatcher.sessions.reports import check_hello, shorten_and_check_description
+from orchestrator.core.dispatcher.sessions.reports import shorten_and_check_description, shorten_and_check_hello
 from orchestrator.core.dispatcher.sessions.session import NO_LEADER, NO_MANAGER, AgentSession
 from orchestrator.core.identity.membership import check_node_may_change_address
 from orchestrator.core.store.threads import run_scan_in_thread_if_large
@@ -153,7 +153,7 @@ class SessionServicer:
         check_caller: Callable[[], None],
     ) -> None:
         node_id = current_peer().name
-        hello = await self._read_hello(requests)
+        hello = await self._read_and_check_hello(requests)
         refusal = self._closed or await self._reason_to_refuse(node_id, hello) or self._closed
         if refusal is not None:
             end = dispatcher.SessionEnd(reason=refusal.reason, message=refusal.message)
@@ -169,7 +169,7 @@ class SessionServicer:
             )
         session = self._hub.begin_session(node_id, hello)
         del hello  # the session has a smaller one
-        reader = asyncio.create_task(self._read_messages(session, source, requests, check_caller))
+        reader = asyncio.create_task(self._handle_messages_then_end_session(session, source, requests, check_caller))
         try:
             while messages := await _next_messages_or_keepalive(session):
                 check_caller()
@@ -181,7 +181,7 @@ class SessionServicer:
             await cancel_and_wait(reader)
 
     @staticmethod
-    async def _read_hello(requests: AsyncIterator[dispatcher.AgentMessage]) -> dispatcher.SessionHello:
+    async def _read_and_check_hello(requests: AsyncIterator[dispatcher.AgentMessage]) -> dispatcher.SessionHello:
         try:
             async with asyncio.timeout(HELLO_TIMEOUT):
                 first = await anext(requests)
@@ -191,7 +191,7 @@ class SessionServicer:
             ) from error
         if first.WhichOneof("message") != "hello":
             raise InvalidArgument("an agent's first message must identify it (hello), but did not; this is a bug")
-        check_hello(first.hello)
+        shorten_and_check_hello(first.hello)
         return first.hello
 
     async def _reason_to_refuse(self, node_id: str, hello: dispatcher.SessionHello) -> SessionRefusal | None:
@@ -232,7 +232,7 @@ class SessionServicer:
                 self._hub.report_outdated_agent(node_id, hello.description)
             raise agent_refusal(f"node {self._hub.snapshot.nodes.name_of(node_id)}")
 
-    async def _read_messages(
+    async def _handle_messages_then_end_session(
         self,
         session: AgentSession,
         source: str,
@@ -292,7 +292,7 @@ class SessionServicer:
             case "hello":
                 raise InvalidArgument("the agent sent its opening message (hello) twice in one session; this is a bug")
             case _:
-                pass  # a plain heartbeat, which `_read_messages` has recorded, or a message of a newer version
+                pass  # a plain heartbeat, which the caller has recorded, or a message of a newer version
 
     async def _queue_statuses(self, session: AgentSession, batch: dispatcher.StatusBatch) -> None:
         """Queues a batch of task statuses, in parts if it is large.

@@ -122,7 +122,9 @@ class RootAuthority:
             ]
         )
         # The path length allows a cross-signed successor.
-        builder = begin_certificate(name, name, key.public_key(), now, now + CA_VALIDITY, is_ca=True, path_length=1)
+        builder = new_certificate_builder(
+            name, name, key.public_key(), now, now + CA_VALIDITY, is_ca=True, path_length=1
+        )
         return cls(
             cluster_id, builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM), key_pem(key)
         )
@@ -160,7 +162,7 @@ class RootAuthority:
             .issuer_name(self._certificate.subject)
             .public_key(theirs.public_key())
             .serial_number(x509.random_serial_number())
-            .not_valid_before(_utc(now - BACKDATED_SECONDS))
+            .not_valid_before(_utc_datetime(now - BACKDATED_SECONDS))
             .not_valid_after(min(theirs.not_valid_after_utc, self._certificate.not_valid_after_utc))
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .add_extension(_key_usage(certificate_authority=True), critical=True)
@@ -197,7 +199,7 @@ class RootAuthority:
             raise InvalidArgument(
                 f"name: {name[:MAX_NAME]!r} must consist of printable characters, and be 1 to {MAX_NAME} bytes long"
             )
-        public_key = public_key_of_request(csr_pem)
+        public_key = verified_public_key_of_csr(csr_pem)
         # A certificate without alternative names belongs to a user and must not work for a server.
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH] + ([ExtendedKeyUsageOID.SERVER_AUTH] if names else [])
         owner = x509.Name(
@@ -210,7 +212,7 @@ class RootAuthority:
         )
         until = min(now + validity, self._certificate.not_valid_after_utc.timestamp())
         builder = (
-            begin_certificate(owner, self._certificate.subject, public_key, now, until, is_ca=False)
+            new_certificate_builder(owner, self._certificate.subject, public_key, now, until, is_ca=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(_authority_key_identifier(self._certificate), critical=False)
         )
@@ -221,7 +223,7 @@ class RootAuthority:
         return certificate.public_bytes(serialization.Encoding.PEM) + self._cross_signed_pem + self.certificate_pem
 
 
-def begin_certificate(
+def new_certificate_builder(
     subject: x509.Name,
     issuer: x509.Name,
     key: CertificatePublicKeyTypes,
@@ -238,8 +240,8 @@ def begin_certificate(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(_utc(now - BACKDATED_SECONDS))
-        .not_valid_after(_utc(until))
+        .not_valid_before(_utc_datetime(now - BACKDATED_SECONDS))
+        .not_valid_after(_utc_datetime(until))
         .add_extension(x509.BasicConstraints(ca=is_ca, path_length=path_length), critical=True)
         .add_extension(_key_usage(certificate_authority=is_ca), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
@@ -300,7 +302,7 @@ def _check_usable_as_ca(certificate: x509.Certificate, now: float) -> None:
             "the certificate is not that of a CA: basic constraints, key usage (certificate signing) and a subject key "
             "identifier are needed"
         )
-    if certificate.not_valid_after_utc < _utc(now + VALIDITY):
+    if certificate.not_valid_after_utc < _utc_datetime(now + VALIDITY):
         raise InvalidArgument("the CA certificate expires within a year; use one that is valid for longer")
 
 
@@ -317,7 +319,7 @@ def _authority_key_identifier(certificate: x509.Certificate) -> x509.AuthorityKe
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(_subject_key_identifier(certificate))
 
 
-def public_key_of_request(csr_pem: bytes) -> CertificatePublicKeyTypes:
+def verified_public_key_of_csr(csr_pem: bytes) -> CertificatePublicKeyTypes:
     """The public key of a signing request.
 
     Raises InvalidArgument if the request is too large, malformed or not signed with this key, or if the key's type or size is
@@ -366,5 +368,5 @@ def _key_usage(*, certificate_authority: bool) -> x509.KeyUsage:
     )
 
 
-def _utc(seconds: float) -> datetime.datetime:
+def _utc_datetime(seconds: float) -> datetime.datetime:
     return datetime.datetime.fromtimestamp(int(seconds), datetime.UTC)

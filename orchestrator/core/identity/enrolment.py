@@ -39,7 +39,7 @@ from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.enrolment_pb2_grpc import CertificatesServicer, EnrolmentServicer
 
 from orchestrator.core.identity.authority import Subject
-from orchestrator.core.identity.joins import check_join
+from orchestrator.core.identity.joins import check_host_may_join
 from orchestrator.core.identity.membership import (
     join_changes,
     manager_addresses,
@@ -107,7 +107,7 @@ class EnrolmentService(EnrolmentServicer):
     async def Join(self, request: enrolment_pb2.JoinRequest, context: object) -> enrolment_pb2.JoinResponse:
         cluster = require_cluster(self.store.snapshot())
         role = role_of_secret(cluster, request.secret)
-        _check_join_request(request)
+        _check_join_request_fields(request)
         if request.feature_level < OLDEST:
             raise agent_refusal(f'host "{request.hostname}"')
         # Sign first, so that a request that cannot be signed creates no node.
@@ -176,7 +176,7 @@ class EnrolmentService(EnrolmentServicer):
         address = request.address
 
         def decide(snapshot: Snapshot) -> Sequence[Change]:
-            check_join(snapshot, request, role)
+            check_host_may_join(snapshot, request, role)
             return join_changes(
                 snapshot,
                 node_id=node_id,
@@ -298,7 +298,7 @@ def role_of_secret(cluster: types_pb2.Cluster, secret: str) -> types_pb2.NodeRol
     )
 
 
-def _check_join_request(request: enrolment_pb2.JoinRequest) -> None:
+def _check_join_request_fields(request: enrolment_pb2.JoinRequest) -> None:
     if not request.request_id:
         raise InvalidArgument("request_id: give a unique id, with which the host can safely repeat the request")
     if not 0 < len(request.hostname) <= MAX_HOSTNAME or not request.hostname.isprintable():

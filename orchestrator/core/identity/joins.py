@@ -7,15 +7,15 @@ from swarm.v1.enrolment_pb2 import JoinRequest
 from orchestrator.core.allocator.hosts import network_containing
 from orchestrator.core.identity.membership import (
     check_join_address_is_reachable,
-    other_subnet_advice,
     require_cluster,
     split_advertised_address,
+    subnet_overlap_advice,
 )
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 
 
-def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.ValueType) -> None:
+def check_host_may_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.ValueType) -> None:
     """Raises FailedPrecondition or InvalidArgument if an address of the joining host is unreachable or causes a conflict.
 
     Also refuses a host behind NAT if it would be a manager, or if the swarm is not encrypted."""
@@ -25,7 +25,7 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
         return
     check_join_address_is_reachable(snapshot, request.hostname, address)
     if request.local_address:
-        _check_nat_address_unused(snapshot, request.hostname, split_advertised_address(address)[0])
+        _check_no_ready_node_has_address(snapshot, request.hostname, split_advertised_address(address)[0])
         _check_address_outside_overlay_subnets(snapshot, request.hostname, request.local_address)
     if request.data_path_address:
         check_data_path_address(snapshot, request.hostname, request.data_path_address)
@@ -55,7 +55,7 @@ def _check_may_join_behind_nat(snapshot: Snapshot, hostname: str, address: str, 
     _check_address_outside_overlay_subnets(snapshot, hostname, address)
 
 
-def _check_nat_address_unused(snapshot: Snapshot, hostname: str, address: str) -> None:
+def _check_no_ready_node_has_address(snapshot: Snapshot, hostname: str, address: str) -> None:
     """Raises FailedPrecondition if a host behind 1:1 NAT advertises the address of another ready node.
 
     The host cannot notice that mistake itself, because its public address is on none of its interfaces."""
@@ -73,5 +73,5 @@ def _check_address_outside_overlay_subnets(snapshot: Snapshot, hostname: str, ad
         raise FailedPrecondition(
             f'host "{hostname}" has the address {address}, which is inside {network.subnet or network.spec.subnet}, the '
             f'subnet of network "{network.spec.name}", so after joining, the host could no longer reach its router; '
-            f"give the host's local network another address range, or {other_subnet_advice(network)}"
+            f"give the host's local network another address range, or {subnet_overlap_advice(network)}"
         )

@@ -53,12 +53,12 @@ def join_changes(
         node_id=node_id, number=number, role=role, hostname=hostname, address=address, availability=availability
     )
     node.behind_nat, node.description.data_path_address = behind_nat, data_path_address
-    use_mesh_address(node)
+    use_mesh_address_if_behind_nat(node)
     add_to_named_proxies(cluster, snapshot, node)
     return [Update(cluster), Create(node)]
 
 
-def use_mesh_address(node: types_pb2.Node) -> None:
+def use_mesh_address_if_behind_nat(node: types_pb2.Node) -> None:
     """Replaces the reported address of a node behind NAT with its address in the WireGuard mesh.
 
     So all calls to that node go through the mesh."""
@@ -87,11 +87,11 @@ def check_join_address_is_reachable(
         subnet, name = network.subnet or network.spec.subnet, network.spec.name
         raise FailedPrecondition(
             f'host "{hostname}" has the address {host}, which is inside {subnet}, the subnet of network "{name}": it could not '
-            f"be reached; join with an address of another network ({flag}), or {other_subnet_advice(network)}"
+            f"be reached; join with an address of another network ({flag}), or {subnet_overlap_advice(network)}"
         )
 
 
-def other_subnet_advice(network: types_pb2.Network) -> str:
+def subnet_overlap_advice(network: types_pb2.Network) -> str:
     """The end of an error message, which says how to resolve an overlap of this network's subnet with a host's address."""
     if network.spec.ingress or network.spec.name in (INGRESS_NETWORK, DEFAULT_NETWORK):
         return "initialize the swarm with a --default-addr-pool that the hosts' addresses are not in"

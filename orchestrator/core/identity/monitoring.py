@@ -10,12 +10,12 @@ from cryptography.x509.oid import NameOID
 from swarm.basics.names import MONITORING_SERVER_NAME
 from swarm.v1.types_pb2 import MonitoringKeys
 
-from orchestrator.core.identity.authority import CA_VALIDITY, begin_certificate, key_pem
+from orchestrator.core.identity.authority import CA_VALIDITY, key_pem, new_certificate_builder
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
-def changes_setting_monitoring(snapshot: Snapshot, *, enabled: bool, now: float) -> list[Change]:
+def changes_to_turn_monitoring_on_or_off(snapshot: Snapshot, *, enabled: bool, now: float) -> list[Change]:
     """The changes that create or remove the keys of the monitoring port. Empty if nothing needs to change."""
     cluster = copy_of(require_cluster(snapshot))
     if cluster.HasField("monitoring") == enabled:
@@ -36,7 +36,7 @@ def _new_token_and_certificate(now: float) -> MonitoringKeys:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, MONITORING_SERVER_NAME)])
     certificate = (
-        begin_certificate(name, name, key.public_key(), now, now + CA_VALIDITY, is_ca=False)
+        new_certificate_builder(name, name, key.public_key(), now, now + CA_VALIDITY, is_ca=False)
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(MONITORING_SERVER_NAME)]), critical=False)
         .sign(key, hashes.SHA256())
     )

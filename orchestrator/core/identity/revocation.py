@@ -71,7 +71,7 @@ def revoke_node(cluster: types_pb2.Cluster, node_id: str, now: float, *, epoch: 
     `cluster` must be a copy, because it is modified. Each recovery or restore of the swarm begins a new *epoch*. If a
     recovery or restore removes the node, `epoch` is the number of the epoch that it begins.
     """
-    validity = longest_certificate_validity(cluster)
+    validity = longest_node_certificate_validity(cluster)
     kept = [
         revoked
         for revoked in cluster.revoked_nodes
@@ -83,6 +83,6 @@ def revoke_node(cluster: types_pb2.Cluster, node_id: str, now: float, *, epoch: 
     cluster.revoked_nodes.extend([*kept, entry])
 
 
-def longest_certificate_validity(cluster: types_pb2.Cluster) -> float:
+def longest_node_certificate_validity(cluster: types_pb2.Cluster) -> float:
     """The longest time in seconds for which a node's certificate is valid: the configured or the default validity."""
     return max(NODE_VALIDITY, seconds_of(cluster.spec.node_certificate_validity))

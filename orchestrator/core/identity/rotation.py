@@ -29,7 +29,7 @@ from swarm.identity.keys import ders_of, pem_of
 from swarm.identity.peers import authorities
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.core.identity.revocation import longest_certificate_validity
+from orchestrator.core.identity.revocation import longest_node_certificate_validity
 from orchestrator.core.identity.users.rights import has_users
 from orchestrator.core.store import Decision, Snapshot, Store, Transactions, Update, copy_of, kinds
 
@@ -96,7 +96,7 @@ def end_rotation_if_due(snapshot: Snapshot, now: float, new_secret: Callable[[],
     cluster = snapshot.cluster
     if cluster is None or not is_rotating(cluster):
         return Decision((), None)
-    expired_at = seconds_of(cluster.ca.rotated_at) + longest_certificate_validity(cluster)
+    expired_at = seconds_of(cluster.ca.rotated_at) + longest_node_certificate_validity(cluster)
     if now < expired_at and nodes_not_renewed(snapshot):
         return Decision((), expired_at)
     ended = copy_of(cluster)

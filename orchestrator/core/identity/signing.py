@@ -35,7 +35,7 @@ async def sign(
     )
 
 
-async def new_authority(
+async def create_replacement_ca(
     cluster: types_pb2.Cluster, certificate_pem: bytes, private_key_pem: bytes, *, now: float
 ) -> types_pb2.CertificateAuthorityState:
     """Creates the CA that replaces the cluster's: a new one, or the user's own if a certificate and key are given.

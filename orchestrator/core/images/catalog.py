@@ -72,7 +72,7 @@ def by_digest_in_repository(snapshot: Snapshot, reference: str, digest: str) -> 
     a team use this function, so that its members cannot get an image of another repository just by knowing its digest."""
     images, repository = table(snapshot), repository_of(reference)
     for image in filter(None, (images.get(digest), *images.with_platform_image_id(digest))):
-        if any(repository_of(name) == repository for name in all_names(snapshot, image)):
+        if any(repository_of(name) == repository for name in published_and_referenced_names(snapshot, image)):
             return image
     return None
 
@@ -123,14 +123,14 @@ def is_used(snapshot: Snapshot, image: Image) -> bool:
     return bool(revisions_of(snapshot, image)) or any(map(snapshot.releases.with_image, digests_of(image)))
 
 
-def images_built_on(snapshot: Snapshot, base: Image) -> list[Image]:
+def used_images_built_on(snapshot: Snapshot, base: Image) -> list[Image]:
     """The images that were built from `base` and that a revision or release uses. Rebuilding them needs `base`.
 
     Empty if `base` has no name, because builds find a base image by its name."""
     return [image for image in table(snapshot).built_from(base.id) if image.used] if base.names else []
 
 
-def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
+def services_with_revision_using(snapshot: Snapshot, image: Image) -> list[Service]:
     """The services that run the image or can roll back to it, sorted by name."""
     found = map(snapshot.services.get, {revision.service_id for revision in revisions_of(snapshot, image)})
     return sorted((each for each in found if each is not None and not each.removing), key=lambda each: each.spec.name)
@@ -153,7 +153,10 @@ def service_uses_image(snapshot: Snapshot, service: Service, image: Image) -> bo
 
 def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
     """Whether services or stacks can roll back to the image, but neither their specs nor their tasks use it now."""
-    services, revisions = services_of(snapshot, image), {each.id for each in revisions_of(snapshot, image)}
+    services, revisions = (
+        services_with_revision_using(snapshot, image),
+        {each.id for each in revisions_of(snapshot, image)},
+    )
     is_released = any(map(snapshot.releases.with_image, digests_of(image)))
     if not (services or is_released) or any(service_uses_image(snapshot, each, image) for each in services):
         return False
@@ -182,7 +185,7 @@ def images_losing_last_copy_without(snapshot: Snapshot, node_ids: Set[str]) -> l
     return sorted(found)
 
 
-def all_names(snapshot: Snapshot, image: Image) -> list[str]:
+def published_and_referenced_names(snapshot: Snapshot, image: Image) -> list[str]:
     """The image's own names, and the names under which revisions and releases use it."""
     return [*(each.name for each in image.names), *_names_in_revisions_and_releases(snapshot, image)]
 

@@ -201,7 +201,7 @@ def _update_or_remove_image(nodes: _HolderChooser, stored: Image, now: float, *,
     image = copy_of(stored)
     image.used = catalog.is_used(nodes.snapshot, image)
     for variant in image.variants:
-        _set_holders(variant, list(_holders_after_reports(nodes.snapshot, variant, now)))
+        _set_holders(variant, list(_holders_updated_from_node_reports(nodes.snapshot, variant, now)))
     if not image.used and not any(holder.confirmed for variant in image.variants for holder in variant.holders):
         return Decision((Remove(kinds.IMAGE, image.id),))  # users removed the last copy, or its node
     expendable_at = _expendable_at(nodes.snapshot, image, was_needed=stored.used or stored.expendable)
@@ -225,12 +225,12 @@ def _expendable_at(snapshot: Snapshot, image: Image, *, was_needed: bool) -> flo
     None if the image is used, is the base of a used image, has no name, or got a name from a user. Unless it `was_needed`
     before, it is kept for DEPLOY_TIMEOUT after it got its newest name, because the deployment may be about to use it."""
     is_deployed = bool(image.names) and all(name.HasField("last_build") for name in image.names)
-    if not is_deployed or image.used or catalog.images_built_on(snapshot, image):
+    if not is_deployed or image.used or catalog.used_images_built_on(snapshot, image):
         return None
     return 0.0 if was_needed else max(seconds_of(name.published_at) for name in image.names) + DEPLOY_TIMEOUT
 
 
-def _holders_after_reports(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator[ImageHolder]:
+def _holders_updated_from_node_reports(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator[ImageHolder]:
     """The variant's holders, updated from their nodes' reports, and without removed nodes.
 
     A holder that has lost the image becomes unconfirmed, so that it fetches the image again."""
@@ -251,7 +251,7 @@ def _adjust_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, 
     snapshot, wanted = nodes.snapshot, _wanted_holder_count(nodes.snapshot, image)
     usable = _usable_holders(snapshot, variant)[:wanted]
     if len(usable) == wanted:
-        return _release_other_holders(snapshot, variant, usable, now)
+        return _release_other_holders_if_safe(snapshot, variant, usable, now)
     if image.expendable:  # a full node must not pass it on
         _set_holders(variant, [each for each in variant.holders if each.confirmed])
     elif catalog.live_holders(snapshot, variant):
@@ -261,7 +261,7 @@ def _adjust_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, 
     return None
 
 
-def _release_other_holders(
+def _release_other_holders_if_safe(
     snapshot: Snapshot, variant: ImageVariant, kept: Sequence[ImageHolder], now: float
 ) -> float | None:
     """Releases all holders but `kept`. If that is not safe yet, it returns the time at which it will be.
@@ -306,7 +306,7 @@ def _fetching_holders(snapshot: Snapshot, variant: ImageVariant, now: float) -> 
 
 
 def _wanted_holder_count(snapshot: Snapshot, image: Image) -> int:
-    return COPIES if image.used or catalog.images_built_on(snapshot, image) else 1
+    return COPIES if image.used or catalog.used_images_built_on(snapshot, image) else 1
 
 
 def _usable_holders(snapshot: Snapshot, variant: ImageVariant) -> list[ImageHolder]:

@@ -23,7 +23,7 @@ MAX_NAMES = 1_000  # of one image
 MAX_VARIANTS = 16  # of one image
 
 
-def publishable_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
+def validate_and_normalize_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
     """The references as NAME:TAG, without duplicates.
 
     Raises InvalidArgument if one is malformed or has a registry or a digest. Raises FailedPrecondition if the swarm has a

@@ -82,7 +82,7 @@ class Tracker:
         return key in self._images
 
     def add_holders(self, key: ImageKey, node_ids: Iterable[str], now: float) -> None:
-        holders = self._distribution_of(key, now).holders
+        holders = self._touch_distribution(key, now).holders
         for node_id in node_ids:
             holders.setdefault(node_id, set())
 
@@ -98,7 +98,7 @@ class Tracker:
         """Records the node's state, and returns where it should get the image next.
 
         `own` is set for images that only the swarm's nodes store, and no registry."""
-        image, until = self._distribution_of(key, now), now + SILENT_PERIODS * period
+        image, until = self._touch_distribution(key, now), now + SILENT_PERIODS * period
         self._record_node_state(key, node_id, request, now, until)
         if request.outcome or request.peer_id:
             return SourceAdvice()
@@ -119,7 +119,7 @@ class Tracker:
             image.pulls[node_id] = _RegistryPull(now, until)
             return SourceAdvice(pull=True)
         if holders:
-            peer_id = self._least_busy_holder(image, holders, node_id, now)
+            peer_id = self._best_holder_with_free_upload(image, holders, node_id, now)
             if peer_id:
                 self._begin_transfer(key, node_id, peer_id, until)
             return SourceAdvice(peer_id=peer_id)
@@ -127,7 +127,7 @@ class Tracker:
             needs_holders=last_resort, exhausted=last_resort and settled and pull is None and not active
         )
 
-    def _distribution_of(self, key: ImageKey, now: float) -> _ImageDistribution:
+    def _touch_distribution(self, key: ImageKey, now: float) -> _ImageDistribution:
         image = self._images.setdefault(key, _ImageDistribution(now))
         image.asked_at = now
         return image
@@ -155,7 +155,9 @@ class Tracker:
         pull.until = until
         pull.stalled_since = min(pull.stalled_since, now) if request.pull == Request.PULL_STALLED else math.inf
 
-    def _least_busy_holder(self, image: _ImageDistribution, holders: Iterable[str], receiver: str, now: float) -> str:
+    def _best_holder_with_free_upload(
+        self, image: _ImageDistribution, holders: Iterable[str], receiver: str, now: float
+    ) -> str:
         """The holder that the fewest nodes report as failed, and then the one with the fewest uploads.
 
         Empty if none can take another upload."""

@@ -33,7 +33,7 @@ def may_fetch_image(snapshot: Snapshot, node: Node, digest: str, *, permitted: b
     if catalog.by_digest(snapshot, digest) is not None and (permitted or node.role == NODE_ROLE_MANAGER):
         return True
     return catalog.is_chosen_holder(snapshot, node.id, digest) or any(
-        True for _ in _tasks_using_image(snapshot, node, digest)
+        True for _ in _unfinished_node_tasks_using_image(snapshot, node, digest)
     )
 
 
@@ -43,7 +43,10 @@ def likely_holders(snapshot: Snapshot, node: Node, digest: str, service_ids: Ite
     Only some services are searched: those whose tasks on `node` use the image, and those with the `service_ids`."""
     found = {
         task.node_id
-        for service_id in {*service_ids, *(task.service_id for task in _tasks_using_image(snapshot, node, digest))}
+        for service_id in {
+            *service_ids,
+            *(task.service_id for task in _unfinished_node_tasks_using_image(snapshot, node, digest)),
+        }
         for task in snapshot.tasks.of_service(service_id)
         if TASK_STATE_READY <= task.status.state <= TASK_STATE_RUNNING and digest in _pinned_digests(snapshot, task)
     }
@@ -75,7 +78,7 @@ def digest_and_its_indexes(snapshot: Snapshot, digest: str) -> set[str]:
     return {digest, *(image.id for image in catalog.table(snapshot).with_platform_image_id(digest))}
 
 
-def _tasks_using_image(snapshot: Snapshot, node: Node, digest: str) -> Iterator[Task]:
+def _unfinished_node_tasks_using_image(snapshot: Snapshot, node: Node, digest: str) -> Iterator[Task]:
     """The node's unfinished tasks that are pinned to the digest, or to an index of the swarm that lists it."""
     digests = digest_and_its_indexes(snapshot, digest)
     for task in snapshot.tasks.on_node(node.id):

@@ -79,7 +79,7 @@ def _stored_verification(snapshot: Snapshot, use: ImageUse, rule: TrustRuleSpec)
 
 def check_trust(snapshot: Snapshot, changes: Iterable[Change]) -> None:
     """Raises PermissionDenied if the changes would start an image that is not signed as an enforced trust rule demands."""
-    for use, rule, known in find_trust_violations(snapshot, images_added_by(snapshot, changes)):
+    for use, rule, known in find_trust_violations(snapshot, images_added_by_changes(snapshot, changes)):
         enforce(rule, use.image, known)
 
 
@@ -105,7 +105,7 @@ def images_added_by_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> l
     return [use for spec in specs for use in images_added_to(stored.get(spec.name), spec.task)]
 
 
-def images_added_by(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[ImageUse]:
+def images_added_by_changes(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[ImageUse]:
     for change in changes:
         match change:
             case Create(Service() as service) | Update(Service() as service):
@@ -122,7 +122,7 @@ def _plugin_image(plugin: Plugin) -> ImageUse:
     return ImageUse(plugin.spec.image, plugin.spec.image_digest)
 
 
-def running_images(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse]]]:
+def images_by_service_and_plugin(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse]]]:
     """Yields the kind, the name and the images of each service and of each enabled plugin."""
     for service in snapshot.services:
         if not service.removing:
@@ -137,7 +137,7 @@ def running_images(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse
 
 def running_and_rollback_images(snapshot: Snapshot) -> Iterator[ImageUse]:
     """The images that run, and then those to which a rollback can return."""
-    for _, _, uses in running_images(snapshot):
+    for _, _, uses in images_by_service_and_plugin(snapshot):
         yield from uses
     for revision in snapshot.revisions:
         yield from images_of_task(revision.spec.task, revision.service_id)

@@ -20,7 +20,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.backups.schedule import (
     Subject,
     backup_repository,
-    objects_with_backups,
+    objects_with_backup_target,
     why_backup_cannot_start,
 )
 from orchestrator.core.volumes.primary_nodes import is_primary_lost
@@ -43,7 +43,8 @@ def _object_whose_backups_use(snapshot: Snapshot, secret: str) -> Subject | None
     A pattern, a name with `*` that gives its settings to all matching volumes, is returned as a `Volume`."""
     patterns = (types.Volume(spec=each.spec) for each in snapshot.table(kinds.VOLUME_PATTERN))
     return next(
-        (each for each in chain(patterns, objects_with_backups(snapshot)) if each.spec.backups.secret == secret), None
+        (each for each in chain(patterns, objects_with_backup_target(snapshot)) if each.spec.backups.secret == secret),
+        None,
     )
 
 
@@ -62,7 +63,7 @@ def check_swarm_backup_plan(snapshot: Snapshot, old: types.ClusterSpec, new: typ
         check_backup_secret(snapshot, new.backups)
 
 
-def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:
+def check_secret_unused_by_backups(snapshot: Snapshot, secret: types.Secret) -> None:
     """Raises InUse if backups need the secret."""
     if subject := _object_whose_backups_use(snapshot, secret.spec.name):
         command = f"{_command_to_update_plan(subject)} --backup-to none"
@@ -76,7 +77,7 @@ def check_secret_still_opens_backups(snapshot: Snapshot, old: types.FileSpec, ne
     malformed or lacks credentials that the backups need."""
     if _object_whose_backups_use(snapshot, old.name) and is_text(old.data):
         check_encoding(old.name, new.data)
-    for subject in objects_with_backups(snapshot):
+    for subject in objects_with_backup_target(snapshot):
         plan, status = subject.spec.backups, subject.backup
         if plan.secret != old.name or new.data == old.data:
             continue

@@ -33,7 +33,7 @@ def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: Clus
         )
 
 
-def check_encrypted_network(snapshot: Snapshot, spec: NetworkSpec) -> None:
+def check_network_can_be_encrypted(snapshot: Snapshot, spec: NetworkSpec) -> None:
     """Raises FailedPrecondition if a new network asks for encryption and the swarm cannot provide it."""
     if asks_for_encryption(spec):
         _check_wireguard_ports_free(snapshot, f'network "{spec.name}"')

@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2
 
 from orchestrator.core.allocator.hosts import host_networks_of, oldest_node_in_subnet
 from orchestrator.core.allocator.networks import is_encrypted
-from orchestrator.core.objects.encryption import check_encrypted_network
+from orchestrator.core.objects.encryption import check_network_can_be_encrypted
 from orchestrator.core.objects.in_use import check_removable
 from orchestrator.core.queries.task_networks import needs_ingress
 from orchestrator.core.store import Change, Create, Remove, Snapshot, kinds
@@ -29,7 +29,7 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
         raise AlreadyExists(
             f'network "{ingress.spec.name}" is the ingress network already, and a swarm has only one; remove it first'
         )
-    check_encrypted_network(snapshot, spec)
+    check_network_can_be_encrypted(snapshot, spec)
     if spec.subnet:
         subnet = parse_subnet("subnet", spec.subnet)
         if (within := oldest_node_in_subnet(subnet, snapshot.nodes)) is not None:
@@ -76,7 +76,7 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
         lambda spec: any(used.network in (network.id, name) for used in spec.task.networks),
         network.spec.labels.get(STACK_LABEL, ""),
     )
-    for node in snapshot.nodes.with_attachments():
+    for node in snapshot.nodes.with_standalone_overlay_containers():
         for allocation in node.attachments:
             if allocation.attachment.network_id == network.id:
                 container = next(iter(allocation.request.names), allocation.request.container_id[:12])
@@ -107,7 +107,7 @@ def _check_no_tasks_attached(snapshot: Snapshot, network: types_pb2.Network) -> 
         )
 
 
-def seconds_until_removable(snapshot: Snapshot, network: types_pb2.Network) -> float:
+def stop_timeout_of_blocking_tasks(snapshot: Snapshot, network: types_pb2.Network) -> float:
     """Seconds that the network's last tasks may take to stop. 0 if it has none, or if something else prevents its removal."""
     try:
         remove_network(snapshot, network)

@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import Secret, ServiceSpec
 from swarm.v1.users_pb2 import User
 
 from orchestrator.core.identity.users import specs as user_specs
-from orchestrator.core.identity.users.logins import lock_out
+from orchestrator.core.identity.users.logins import disable_user_and_end_credentials
 from orchestrator.core.identity.users.rights import users_of
 from orchestrator.core.objects import backups, logins, sources, teams
 from orchestrator.core.objects import volumes as declarations
@@ -53,7 +53,7 @@ def _check_trust_rule_limit(snapshot: Snapshot, _spec: Any) -> None:
 
 def _check_secret_removal(snapshot: Snapshot, secret: Any) -> None:
     """Raises InUse if backups need the secret, or if a setting of the swarm names it."""
-    backups.check_secret_removal(snapshot, secret)
+    backups.check_secret_unused_by_backups(snapshot, secret)
     name = secret.spec.name
     if snapshot.cluster is not None and name == snapshot.cluster.spec.console.certificate.name:
         raise InUse(f'secret "{name}" is the certificate of the console; first set up the console without it: {ENABLE}')
@@ -110,7 +110,7 @@ PLAIN: dict[Kind[Any], Checks] = {
         spec=check_team_spec,
         creation=teams.check_new,
         update=teams.check_update,
-        removal=user_specs.check_no_members,
+        removal=user_specs.check_team_has_no_users_or_groups,
     ),
     kinds.LOGIN: Checks(logins.check_registry_name, spec=logins.check_login_spec, creation=logins.check_login_limit),
     kinds.USER: Checks(
@@ -222,7 +222,7 @@ def remove_object_for_user(snapshot: Snapshot, kind: Kind[Any], obj: Any, *, for
     Without `force`, a user from an identity provider is only disabled. After a removal, the next login would create
     that user again."""
     if isinstance(obj, User) and obj.HasField("account") and not force:
-        return lock_out(snapshot, obj)
+        return disable_user_and_end_credentials(snapshot, obj)
     return remove_object(snapshot, kind, obj)
 
 

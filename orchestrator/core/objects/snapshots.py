@@ -53,7 +53,7 @@ def plan_volume_snapshots(snapshot: Snapshot, release: Release) -> VolumeSnapsho
     volumes = dict(each for spec in writers for each in _written_volumes(snapshot, spec))
     requests: dict[str, CloneVolumesRequest] = {}
     for volume in sorted(name for name, is_local in volumes.items() if is_local):
-        for node in _nodes_with_current_files(snapshot, volume):
+        for node in _nodes_holding_or_using_volume(snapshot, volume):
             _check_node_is_ready(node, volume)
             request = requests.setdefault(node.id, CloneVolumesRequest(stack=release.stack, are_snapshots=True))
             request.volumes.add(source=volume, name=superseded_volume(volume, release.snapshots.at.seconds))
@@ -80,7 +80,7 @@ def _written_volumes(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[tu
             yield name, is_directory(mount.volume.spec, declared.spec)
 
 
-def _nodes_with_current_files(snapshot: Snapshot, volume: str) -> list[types.Node]:
+def _nodes_holding_or_using_volume(snapshot: Snapshot, volume: str) -> list[types.Node]:
     """The nodes that have the current files of the volume, or run a task that uses it.
 
     A node may run a task before it has reported the volume."""

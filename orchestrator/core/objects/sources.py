@@ -8,7 +8,7 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 
 from orchestrator.core.images.tags import services_by_followed_tag
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.teams.builds import build_memory_limit
+from orchestrator.core.teams.builds import checked_build_memory_limit
 from orchestrator.core.teams.sources import owning_team_id
 from orchestrator.validation.capacity import MAX_SOURCES
 
@@ -64,4 +64,4 @@ def _check_team_allows_source(snapshot: Snapshot, spec: SourceSpec) -> None:
             f'allowed: stack "{spec.name}" belongs to a team, so it gets its rights from the team and not from its source; '
             "grant them with `swarmctl team update --allow-add`"
         )
-    build_memory_limit(snapshot, team.spec, spec.build_memory_bytes, "--build-memory")
+    checked_build_memory_limit(snapshot, team.spec, spec.build_memory_bytes, "--build-memory")

@@ -16,15 +16,15 @@ from orchestrator.core.store import Snapshot
 
 def check_new(snapshot: Snapshot, spec: TeamSpec) -> None:
     """Raises InUse if a prefix of the new team matches a Docker Hub image that a service outside the team uses."""
-    _check_prefixes(snapshot, spec, set(prefixes_of(spec)))
+    _check_prefixes_match_no_hub_image(snapshot, spec, set(prefixes_of(spec)))
 
 
 def check_update(snapshot: Snapshot, stored: TeamSpec, spec: TeamSpec) -> None:
     """Raises InUse if a prefix that the update adds matches a Docker Hub image that a service outside the team uses."""
-    _check_prefixes(snapshot, spec, set(prefixes_of(spec)).difference(prefixes_of(stored)))
+    _check_prefixes_match_no_hub_image(snapshot, spec, set(prefixes_of(spec)).difference(prefixes_of(stored)))
 
 
-def _check_prefixes(snapshot: Snapshot, team: TeamSpec, prefixes: set[str]) -> None:
+def _check_prefixes_match_no_hub_image(snapshot: Snapshot, team: TeamSpec, prefixes: set[str]) -> None:
     if not (prefixes and can_publish_names(snapshot)):
         return
     is_prefixed = name_matcher(sorted(prefixes))

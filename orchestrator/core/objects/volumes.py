@@ -36,7 +36,7 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
     for mount in mounts:
         check_volume_driver(mount, spec)
     if (spec.copies.count or spec.backups.target) and not spec.options:
-        check_one_primary_node(snapshot, spec.name)
+        check_volume_used_on_at_most_one_node(snapshot, spec.name)
     elif not is_directory(spec, *(mount.volume.spec for mount in mounts)):
         check_unused(
             snapshot, f'volume "{spec.name}" exists already: it', lambda user: mounts_volume(user.task, spec.name)
@@ -62,7 +62,7 @@ def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpe
     check_backup_secret(snapshot, new.backups)
     check_labelled_volume_has_one_writer(snapshot, new)
     if new.copies.count or new.backups.target:
-        check_one_primary_node(snapshot, new.name)
+        check_volume_used_on_at_most_one_node(snapshot, new.name)
 
 
 def check_removal(snapshot: Snapshot, volume: types.Volume) -> None:
@@ -73,7 +73,7 @@ def check_removal(snapshot: Snapshot, volume: types.Volume) -> None:
         check_unused(snapshot, f'volume "{volume.spec.name}"', lambda user: mounts_volume(user.task, volume.spec.name))
 
 
-def check_one_primary_node(snapshot: Snapshot, name: str) -> None:
+def check_volume_used_on_at_most_one_node(snapshot: Snapshot, name: str) -> None:
     """Raises FailedPrecondition if several nodes have their own data under this volume name.
 
     Copies and backups need a single primary node."""

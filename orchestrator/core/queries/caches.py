@@ -25,7 +25,7 @@ def find_service_using_as_cache(snapshot: Snapshot, name: str) -> Service | None
     writing container, has no copies or backups, and has never been moved."""
     if not snapshot.services.may_mount_as_cache(name):
         return None
-    found = list(_mounts_of_volume(snapshot, name))
+    found = list(_mounts_of_volume_except_one_offs(snapshot, name))
     if len({service.id for service, _ in found}) != 1:
         return None
     if not all(_mount_looks_like_cache(snapshot, mount, name) for _, mount in found):
@@ -33,14 +33,14 @@ def find_service_using_as_cache(snapshot: Snapshot, name: str) -> Service | None
     return found[0][0]
 
 
-def _mounts_of_volume(snapshot: Snapshot, name: str) -> Iterator[tuple[Service, Mount]]:
+def _mounts_of_volume_except_one_offs(snapshot: Snapshot, name: str) -> Iterator[tuple[Service, Mount]]:
     for service in snapshot.services.may_mount(name):
         if not service.spec.task.HasField("one_off"):
             mounts = volume_mounts(service.spec.task)
-            yield from ((service, each) for each in mounts if _may_mount_volume(service, each, name))
+            yield from ((service, each) for each in mounts if _mount_refers_to_volume(service, each, name))
 
 
-def _may_mount_volume(service: Service, mount: Mount, name: str) -> bool:
+def _mount_refers_to_volume(service: Service, mount: Mount, name: str) -> bool:
     """Whether the mount refers to the volume `name`, either as it is written or with the placeholders filled in."""
     slots = map(int, re.findall(r"\d{1,9}", name)) if is_for_slot(mount.source) else ()
     in_slots = (in_slot(mount.source, service.spec.name, slot) for slot in slots)

@@ -14,7 +14,7 @@ from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.core.store.states import is_ended
 
 
-def stack_named(snapshot: Snapshot, name: str) -> Stack:
+def stored_stack_or_empty(snapshot: Snapshot, name: str) -> Stack:
     """The stored stack of this name, or an empty one."""
     return snapshot.table(kinds.STACK).by_name(name) or Stack()
 
@@ -46,14 +46,14 @@ def node_short_of_disk(snapshot: Snapshot, stack: Stack) -> Node | None:
         return None
     used = {volume.node_id for volume in stack.copy.volumes}
     for node in snapshot.nodes:
-        if _is_short_of_disk(node, stack):
+        if _is_disk_full_or_filling_since_clone(node, stack):
             running = (task.service_name for task in snapshot.tasks.on_node(node.id) if not is_ended(task))
             if node.id in used or any(each.startswith(f"{stack.spec.name}_") for each in running):
                 return node
     return None
 
 
-def _is_short_of_disk(node: Node, stack: Stack) -> bool:
+def _is_disk_full_or_filling_since_clone(node: Node, stack: Stack) -> bool:
     """Whether the node's disk is full, or began to run short after the clone `stack` was created."""
     made_at = seconds_of(stack.meta.created_at)
     return node.status.state == NODE_STATE_READY and any(
@@ -62,14 +62,14 @@ def _is_short_of_disk(node: Node, stack: Stack) -> bool:
     )
 
 
-def closed_egress() -> Egress:
+def deny_all_egress() -> Egress:
     """The egress rules that block all outgoing connections, also those to the swarm's published ports."""
     return Egress(denied=["0.0.0.0/0"], closes_published=True)
 
 
 def clone_egress(clone: StackCopy, of_team: Egress) -> Egress:
     """The egress rules of a clone: they allow only the destinations in `clone.egress` that its team's rules allow too."""
-    egress = closed_egress()
+    egress = deny_all_egress()
     for text in clone.egress:
         subnet, port = parse_destination(text)
         if subnet is not None and is_open(of_team, subnet, port):

@@ -10,7 +10,7 @@ from swarm.v1.types_pb2 import TASK_CAUSE_ROUTE_CLOSED, Service, Task
 
 def has_route_to_closed_port(service: Service, task: Task) -> bool:
     """Whether the task started without listening on the port of a route, and the routes have not been corrected since."""
-    return started_with_closed_port(task.status) and not _listens_on_all_route_ports(service, task)
+    return started_with_closed_port(task.status) and not _is_closed_port_problem_solved(service, task)
 
 
 def append_or_clear_route_problem(service: Service | None, shown: Task) -> None:
@@ -18,14 +18,14 @@ def append_or_clear_route_problem(service: Service | None, shown: Task) -> None:
 
     If they all do, the status's `route_problem` and `cause` are cleared instead.
     `shown` is changed in place, so it must be a copy of the stored task."""
-    if service is not None and _listens_on_all_route_ports(service, shown):
+    if service is not None and _is_closed_port_problem_solved(service, shown):
         shown.status.ClearField("cause")
         shown.status.ClearField("route_problem")
     elif shown.status.route_problem:
         shown.status.message += STARTED_ALTHOUGH + shown.status.route_problem
 
 
-def _listens_on_all_route_ports(service: Service, task: Task) -> bool:
+def _is_closed_port_problem_solved(service: Service, task: Task) -> bool:
     """Whether the task started with a closed port, but the service's current routes all lead to ports that it has opened."""
     status = task.status
     return status.cause == TASK_CAUSE_ROUTE_CLOSED and all(

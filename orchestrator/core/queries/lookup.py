@@ -51,12 +51,12 @@ def find_node(snapshot: Snapshot, reference: str, *, to_remove: bool = False) ->
         named = ()
     down = [node for node in named if node.status.state == types_pb2.NODE_STATE_DOWN]
     fitting = down if to_remove else [node for node in named if node not in down]
-    if len(fitting) == 1 and (to_remove or all(_joined_after_old_went_down(fitting[0], old) for old in down)):
+    if len(fitting) == 1 and (to_remove or all(_old_was_down_within_rejoin_margin(fitting[0], old) for old in down)):
         named = tuple(fitting)
     return _find_unique("node", reference, snapshot.nodes, named)
 
 
-def _joined_after_old_went_down(new: types_pb2.Node, old: types_pb2.Node) -> bool:
+def _old_was_down_within_rejoin_margin(new: types_pb2.Node, old: types_pb2.Node) -> bool:
     return seconds_of(new.meta.created_at) + REJOIN_MARGIN >= seconds_of(old.status.since)
 
 

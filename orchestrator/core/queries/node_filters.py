@@ -34,7 +34,7 @@ from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.replica_volumes import volumes_keeping_replicas_apart
 from orchestrator.core.queries.tallies import NodeTally
-from orchestrator.core.queries.task_networks import is_ingress
+from orchestrator.core.queries.task_networks import is_ingress_port
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 
@@ -193,7 +193,9 @@ def all_node_requirements(snapshot: Snapshot, service_id: str, spec: TaskSpec) -
         plugins=volume_plugins_of(snapshot, spec),
     )
     service = snapshot.services.get(service_id)
-    if service and (ranges := [port for port in service.spec.ports if port.further_ports and not is_ingress(port)]):
+    if service and (
+        ranges := [port for port in service.spec.ports if port.further_ports and not is_ingress_port(port)]
+    ):
         demand = replace(demand, version=max(demand.version, needed_level(ServiceSpec(ports=ranges))))
     if service and has_low_priority(snapshot, service.spec.name):  # see `scheduler.preemption`
         demand = replace(

@@ -14,7 +14,7 @@ def proxy_nodes(snapshot: Snapshot) -> list[Node]:
     return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster, node)]
 
 
-def is_proxy_address(snapshot: Snapshot, address: str) -> bool:
+def may_run_proxy_at_address(snapshot: Snapshot, address: str) -> bool:
     """Whether a node with this address may run a proxy, and so serve the swarm's web console."""
     nodes = (node for node in snapshot.nodes if node.description.address == address)
     return snapshot.cluster is not None and any(is_proxy_node(snapshot.cluster, node) for node in nodes)

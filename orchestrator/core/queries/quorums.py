@@ -82,7 +82,7 @@ def member_id(task: Task) -> MemberId:
 
 def forms_quorum(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's tasks are members of a quorum."""
-    return quorum_of(service.spec) is not None and _can_have_members(snapshot, service)
+    return quorum_of(service.spec) is not None and _can_tasks_be_quorum_members(snapshot, service)
 
 
 def services_replicating_data_of(snapshot: Snapshot, service: Service) -> list[Service]:
@@ -91,12 +91,12 @@ def services_replicating_data_of(snapshot: Snapshot, service: Service) -> list[S
     These are the services of its quorum. Without a quorum, it is the service itself if it has a volume for each
     slot."""
     if quorum := quorum_of(service.spec):
-        return services_of_quorum(snapshot, quorum) if _can_have_members(snapshot, service) else []
+        return services_of_quorum(snapshot, quorum) if _can_tasks_be_quorum_members(snapshot, service) else []
     has_own_data = any(is_for_slot(mount.source) for mount in volume_mounts(service.spec.task))
-    return [service] if has_own_data and _can_have_members(snapshot, service) else []
+    return [service] if has_own_data and _can_tasks_be_quorum_members(snapshot, service) else []
 
 
-def _can_have_members(snapshot: Snapshot, service: Service) -> bool:
+def _can_tasks_be_quorum_members(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's tasks can be members of a quorum. Those of jobs, pods' sidecars and removed services cannot."""
     return not service.removing and not is_job(service.spec) and main_service_of(snapshot, service.id) is None
 
@@ -107,7 +107,7 @@ def all_quorums(snapshot: Snapshot) -> list[Quorum]:
 
 def services_of_quorum(snapshot: Snapshot, quorum: Quorum) -> list[Service]:
     """The services whose tasks are members of the quorum, sorted by name. Jobs and pods' sidecars are left out."""
-    found = (each for each in snapshot.services.in_quorum(quorum) if _can_have_members(snapshot, each))
+    found = (each for each in snapshot.services.in_quorum(quorum) if _can_tasks_be_quorum_members(snapshot, each))
     return sorted(found, key=lambda each: each.spec.name)
 
 

@@ -25,6 +25,6 @@ def matches_former_host_name(node: Node, constraint: Constraint, since: float = 
     return constraint.key == HOST_NAME and constraint.equal and constraint.value.casefold() in names
 
 
-def meets_constraint_for_task(node: Node, task: Task, constraint: Constraint) -> bool:
+def meets_constraint_now_or_before_rename(node: Node, task: Task, constraint: Constraint) -> bool:
     """Whether the node meets the constraint now, or met it until its host was renamed after the task's creation."""
     return constraint.allows(node) or matches_former_host_name(node, constraint, seconds_of(task.meta.created_at))

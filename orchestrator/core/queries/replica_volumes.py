@@ -56,16 +56,16 @@ def volumes_written_by_all_replicas(snapshot: Snapshot, spec: ServiceSpec) -> li
     """The sorted names of the local volumes, other than caches, that all replicas mount as writable.
 
     Names that still have a placeholder, such as the node's name, are left out."""
-    return [name for name in _volumes_shared_on_node(snapshot, spec) if "{{" not in name]
+    return [name for name in _writable_volumes_shared_on_node(snapshot, spec) if "{{" not in name]
 
 
 def volumes_keeping_replicas_apart(snapshot: Snapshot, service: Service) -> list[str]:
     """The sorted names of the volumes that keep the replicas of a database on different nodes. Empty for other services."""
-    names = _volumes_shared_on_node(snapshot, service.spec) if may_have_several_tasks(service) else []
+    names = _writable_volumes_shared_on_node(snapshot, service.spec) if may_have_several_tasks(service) else []
     return names if names and volume_sharing_of(snapshot, service) is VolumeSharing.EXCLUSIVE else []
 
 
-def _volumes_shared_on_node(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
+def _writable_volumes_shared_on_node(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
     """The sorted names of the writable local volumes that two replicas on one node would share. Caches are left out."""
     names = set()
     for mount in volume_mounts(spec.task):

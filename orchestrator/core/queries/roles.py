@@ -153,7 +153,9 @@ def _original_of(snapshot: Snapshot, service: types.Service) -> types.Service:
     return snapshot.services.by_name(clone.copy.source + service.spec.name.removeprefix(clone.spec.name)) or service
 
 
-def may_fail_with_stack(snapshot: Snapshot, service: types.Service, changing: Iterable[types.Service]) -> bool:
+def may_be_blamed_for_stack_problem(
+    snapshot: Snapshot, service: types.Service, changing: Iterable[types.Service]
+) -> bool:
     """Whether the service's update may be blamed for a problem of its stack, such as a firing alert or HTTP errors.
 
     `changing` are the stack's services that are being updated too. A database may be unable to roll back. So its update is

@@ -51,7 +51,7 @@ def has_scrape_label(service: types.Service) -> bool:
     return PORT_LABEL in service.spec.labels or PORT_LABEL in service.spec.task.container.labels
 
 
-def services_with_scrape_label(snapshot: Snapshot) -> Iterator[tuple[types.Service, ScrapeSettings]]:
+def services_with_scrape_settings(snapshot: Snapshot) -> Iterator[tuple[types.Service, ScrapeSettings]]:
     """The services with a valid label `prometheus.port`, each with its ports and path.
 
     Services that are being removed are skipped. So are those with an invalid label, which `swarmctl status` reports."""

@@ -27,7 +27,7 @@ def stack_names(snapshot: Snapshot) -> set[str]:
     return {*stored, *(each.spec.labels.get(STACK_LABEL, "") for each in snapshot.services)} - {""}
 
 
-def stack_by_prefix(stacks: Container[str], name: str, separators: str = "_") -> str:
+def longest_stack_prefix_of(stacks: Container[str], name: str, separators: str = "_") -> str:
     """The longest of the `stacks` that is a prefix of `name`, followed by a separator. Empty if there is none."""
     beginnings = (name[:end] for end, character in enumerate(name) if character in separators)
     return max((each for each in beginnings if each in stacks), key=len, default="")

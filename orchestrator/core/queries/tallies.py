@@ -136,7 +136,7 @@ def tally_node(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
     the CPU and memory reservations of tasks with low priority (see `scheduler.preemption`)."""
     resources = node.description.resources
     made = NodeTally(node, resources.nano_cpus, resources.memory_bytes - node.description.memory_reserve_bytes, 0)
-    for (revision_id, is_wanted), count in snapshot.tasks.count_resource_holders(node.id).items():
+    for (revision_id, is_wanted), count in snapshot.tasks.count_resource_holders_by_revision(node.id).items():
         made.tasks += count * is_wanted
         revision = snapshot.revisions.get(revision_id)
         if revision is None or revision_id == without:

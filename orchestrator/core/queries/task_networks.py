@@ -20,10 +20,10 @@ def networks_of(snapshot: Snapshot, spec: TaskSpec) -> list[tuple[str, Sequence[
     return [] if default is None else [(default.id, [])]
 
 
-def is_ingress(port: PortConfig) -> bool:
+def is_ingress_port(port: PortConfig) -> bool:
     return port.mode != PUBLISH_MODE_HOST
 
 
 def needs_ingress(service: Service) -> bool:
     """Whether the service's tasks need an address on the ingress network: for published ports, or for proxies."""
-    return bool(service.spec.routes) or any(is_ingress(port) for port in service.spec.ports)
+    return bool(service.spec.routes) or any(is_ingress_port(port) for port in service.spec.ports)

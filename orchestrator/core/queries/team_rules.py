@@ -6,19 +6,19 @@ These rules are not written into the spec, so a stack still matches its last dep
 from swarm.specs.teams.limits import task_limits
 from swarm.v1.types_pb2 import ServiceSpec, Task, TaskLimits
 
-from orchestrator.core.queries.clones import clone_egress, closed_egress, find_owning_clone
+from orchestrator.core.queries.clones import clone_egress, deny_all_egress, find_owning_clone
 from orchestrator.core.queries.isolated_nodes import is_isolated_node
 from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.validation.rehearsals import ANYWHERE
 
 
-def constraints_of(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
+def service_and_team_constraints(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
     """The placement constraints of the service and of its team."""
     team = snapshot.teams.owner_of(spec.name)
     return [*spec.task.placement.constraints, *(team.spec.constraints if team else ())]
 
 
-def limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
+def team_and_clone_limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
     """The limits that a service's tasks get from its team.
 
     In a cloned stack, the tasks also mount copies instead of the real host paths, and obey the clone's egress rules."""
@@ -30,13 +30,13 @@ def limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
     return limits
 
 
-def limits_on_node(snapshot: Snapshot, node_id: str, of_service: TaskLimits) -> TaskLimits:
+def limits_with_node_isolation(snapshot: Snapshot, node_id: str, of_service: TaskLimits) -> TaskLimits:
     """The service's limits on this node. A node that tests the restore of a swarm also blocks all outgoing connections."""
     if not is_isolated_node(snapshot, node_id):
         return of_service
     limits = TaskLimits()
     limits.CopyFrom(of_service)
-    limits.egress.CopyFrom(closed_egress())
+    limits.egress.CopyFrom(deny_all_egress())
     return limits
 
 

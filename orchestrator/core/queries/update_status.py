@@ -56,7 +56,7 @@ def set_update_status(
     status.cause, status.reason = cause, reason
 
 
-def end_rollback(service: types.Service, now: float) -> None:
+def mark_rollback_completed(service: types.Service, now: float) -> None:
     """Marks the rollback of `service`, which must be a copy, as completed. The status still says why the update failed."""
     state = types.UPDATE_STATE_ROLLBACK_COMPLETED
     set_update_status(service, state, now, cause=service.update_status.cause, reason=service.update_status.reason)
@@ -65,7 +65,7 @@ def end_rollback(service: types.Service, now: float) -> None:
 def mark_update_completed(service: types.Service, now: float) -> None:
     """Marks the update or rollback of `service`, which must be a copy, as completed."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
-        end_rollback(service, now)
+        mark_rollback_completed(service, now)
     else:
         set_update_status(service, types.UPDATE_STATE_COMPLETED, now)
 

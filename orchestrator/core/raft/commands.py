@@ -20,7 +20,7 @@ from orchestrator.core.raft import membership
 from orchestrator.core.raft.disk import DiskFull
 from orchestrator.core.raft.engine import RaftRole
 from orchestrator.core.raft.handover import Handover
-from orchestrator.core.raft.proposals import Proposal, leadership_lost_error, overwritten_error
+from orchestrator.core.raft.proposals import Proposal, entry_overwritten_error, leadership_lost_error
 
 log = logging.getLogger(__name__)
 
@@ -63,13 +63,13 @@ class Commands(Handover):
                 command, proposal = commands.get_nowait()
             except queue.Empty:
                 return
-            self._append_or_refuse(command, proposal)
+            self._append_refuse_or_hand_over(command, proposal)
             taken += len(command)
             if taken > _TAKE_BYTES_PER_TICK:
                 break
         self.links.post(_wake_tick_thread)  # wake the next tick: the queue may hold more
 
-    def _append_or_refuse(self, command: bytes, proposal: Proposal) -> None:
+    def _append_refuse_or_hand_over(self, command: bytes, proposal: Proposal) -> None:
         """Appends a command to the log, unless this member is not the leader or a full disk prevents the write.
 
         If the leader's own disk is full, this may start a handover of the leadership.
@@ -126,7 +126,7 @@ class Commands(Handover):
             self.set_applied_index(index)
             room -= len(entry[0])
             for term, proposal in self.waiting_proposals().pop(index, ()):
-                proposal.end(outcome if term == entry[2] else overwritten_error())
+                proposal.end(outcome if term == entry[2] else entry_overwritten_error())
         self._expire_proposals()
         return False
 

@@ -42,7 +42,7 @@ class Compaction(Configurations):
         self._snapshot_busy = False
         self._snapshot_not_before = float("-inf")
         self._kept_bytes = 0  # size of the log after the last compaction
-        self._checked = float("-inf"), 0  # when `_is_log_idle_and_applied` last checked, and the size of the log then
+        self._checked = float("-inf"), 0  # when `_poll_log_idle_and_applied` last checked, and the size of the log then
         self._installing: pb.RaftSnapshotOffer | None = None
         super().__init__(*arguments)
 
@@ -71,11 +71,11 @@ class Compaction(Configurations):
         added = self.journal.bytes_in_memory - self._kept_bytes
         if grown > 0 and (
             self.compaction.is_due(grown, added)
-            or (added >= self.compaction.quiet_bytes and self._is_log_idle_and_applied())
+            or (added >= self.compaction.quiet_bytes and self._poll_log_idle_and_applied())
         ):
             self.take_snapshot()
 
-    def _is_log_idle_and_applied(self) -> bool:
+    def _poll_log_idle_and_applied(self) -> bool:
         """Whether the log has hardly grown since the last check, and all its entries are applied.
 
         It checks at most once a second, and returns False in between.
@@ -131,8 +131,8 @@ class Compaction(Configurations):
             self.last_index - self.base_index <= self.compaction.catch_up_entries
             and self.journal.bytes_in_memory <= self.compaction.catch_up_bytes
         ):
-            keep_from = max(self.base_index, min(keep_from, self.last_index_of_slowest_member()))
-        self.journal.start_new_segment()
+            keep_from = max(self.base_index, min(keep_from, self.last_index_of_slowest_connected_member()))
+        self.journal.start_new_segment_unless_small()
         self.journal.deleteEntriesTo(keep_from - self.base_index)
         self._kept_bytes = self.journal.bytes_in_memory
 

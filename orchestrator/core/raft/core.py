@@ -142,7 +142,11 @@ class Core(HeartbeatPauses):
     def wait(self, longest: float) -> None:
         """Waits until an event arrives or something is due, at most `longest` seconds."""
         now = self.clock()
-        due = min(self.next_heartbeat(), self.commit_due_at) if self.role is RaftRole.LEADER else self.election_deadline
+        due = (
+            min(self.next_heartbeat_time(), self.commit_due_at)
+            if self.role is RaftRole.LEADER
+            else self.election_deadline
+        )
         alone_behind = self.role is RaftRole.LEADER and not self.voter_nodes and self.commit_index < self.last_index
         may_apply = self.applied_index() < self.commit_index and not self.is_installing_snapshot()
         may_ask = self._reads.has_new_reads and self._is_ready_leader()
@@ -156,17 +160,17 @@ class Core(HeartbeatPauses):
     def _end_of_tick(self) -> None:
         """Sends new entries, syncs the journal, and only then sends acknowledgements and answers reads."""
         if self.role is RaftRole.LEADER:
-            self._send_due_messages()
+            self._do_leader_work_at_end_of_tick()
         else:
             self._reads.fail_all()
         self._sync_journal()
         self._send_queued_responses()
         if self.role is RaftRole.LEADER:
-            self._reads.answer_confirmed(self._majority_acknowledged_sequence(), self.applied_index())
+            self._reads.answer_confirmed_reads(self._majority_acknowledged_sequence(), self.applied_index())
         self._applied_alone = self.applied_index() if self._is_ready_leader() and not self.voter_nodes else None
         self._update_full_disk_reason()
         self._advance_handover()
-        self._publish_leadership()
+        self._publish_leadership_if_changed()
 
     def _sync_journal(self) -> None:
         """Syncs the journal. Meanwhile the observer sends keepalives, so that this member does not look dead."""
@@ -187,14 +191,14 @@ class Core(HeartbeatPauses):
         finally:
             self._observer.disk_sync_ended()
 
-    def _send_due_messages(self) -> None:
+    def _do_leader_work_at_end_of_tick(self) -> None:
         """Does a leader's work at the end of a tick.
 
         It asks the followers to confirm its leadership for new reads, promotes a learner that has caught up, and sends new
         entries and the commit index. If the log is idle, it pauses the heartbeats.
         """
         if self._reads.has_new_reads and self._is_ready_leader():
-            self._reads.request_confirmation(self.sequence + 1, self.commit_index)
+            self._reads.assign_sequence_to_new_reads(self.sequence + 1, self.commit_index)
             self._SyncObj__sendAppendEntries()
         self._promote_learners()
         if self.last_index != self._last_sent or self._is_sending_commit_index_due():
@@ -204,11 +208,11 @@ class Core(HeartbeatPauses):
 
     def _majority_acknowledged_sequence(self) -> int:
         """The sequence number of the newest message from this leader that a majority has acknowledged in this term."""
-        others = sorted((self._acknowledged_sequence(node) for node in self.voter_nodes), reverse=True)
+        others = sorted((self._last_sequence_acknowledged_by(node) for node in self.voter_nodes), reverse=True)
         needed = (len(others) + 1) // 2  # besides this leader
         return others[needed - 1] if needed else self.sequence + 1
 
-    def _acknowledged_sequence(self, node: MemberNode) -> int:
+    def _last_sequence_acknowledged_by(self, node: MemberNode) -> int:
         progress = self.progress.get(node.id)
         return progress.acknowledged if progress else 0
 
@@ -228,7 +232,7 @@ class Core(HeartbeatPauses):
         """Whether this member is a follower that refuses entries, because its disk has no room for them."""
         return self.role is RaftRole.FOLLOWER and self._no_room_for is not None
 
-    def _publish_leadership(self) -> None:
+    def _publish_leadership_if_changed(self) -> None:
         """Notifies the observer if the term, the leader or this member's role has changed."""
         leader = self.leader_node
         if leader is None:
@@ -249,7 +253,7 @@ class Core(HeartbeatPauses):
     def message_received(self, node_id: str, message: pb.RaftMessage) -> None:
         """Adopts the sender's term if it is later than ours, and passes the message to the handler for its kind."""
         node, kind = self._member_node(node_id), message.WhichOneof("kind")
-        self._measure_delays(node_id, message)
+        self._track_response_times(node_id, message)
         if kind in ("request_vote", "check_leader"):
             self.end_heartbeat_pause()
         term = _term_to_adopt(message)
@@ -294,7 +298,7 @@ class Core(HeartbeatPauses):
             message.answered = self._asked.pop(node_id, 0)
         return self.links.transmit(node_id, message)
 
-    def _measure_delays(self, node_id: str, message: pb.RaftMessage) -> None:
+    def _track_response_times(self, node_id: str, message: pb.RaftMessage) -> None:
         """Uses the timestamps in a received message to measure response times, to which the timeouts adapt.
 
         For a response, it records the round-trip time. For a request, it saves the timestamp, which our response will echo.
@@ -322,13 +326,13 @@ class Core(HeartbeatPauses):
         node = self._member_node(node_id)
         if node in self.voter_nodes or node in self.learner_nodes:
             self.connected.add(node)
-            self._resend_in_flight(node_id)
+            self._schedule_resend_of_unacked_entries(node_id)
             if self.role is RaftRole.LEADER:
-                self.set_next_heartbeat(0.0)
+                self.set_next_heartbeat_time(0.0)
 
     def link_down(self, node_id: str) -> None:
         self.connected.discard(MemberNode(node_id))
-        self._resend_in_flight(node_id)
+        self._schedule_resend_of_unacked_entries(node_id)
         self.peer_disconnected(node_id)
         self.end_heartbeat_pause()
 
@@ -354,7 +358,7 @@ class Core(HeartbeatPauses):
         if self.leader_node is not None and self.leader_node.id == node_id and self.role is RaftRole.FOLLOWER:
             self._on_leader_connection_lost()
 
-    def _resend_in_flight(self, node_id: str) -> None:
+    def _schedule_resend_of_unacked_entries(self, node_id: str) -> None:
         """Makes the next message to a member repeat its unacknowledged entries, because a broken link may have lost them."""
         progress, node = self.progress.get(node_id), self._member_node(node_id)
         if progress is not None and progress.in_flight and node in self.next_index:

@@ -30,7 +30,7 @@ from swarm.basics.errors import InternalError
 
 from orchestrator.core.raft.adaptive_timeouts import AdaptiveTimings
 from orchestrator.core.raft.config import Timings
-from orchestrator.core.raft.journal import Journal, install_in_library
+from orchestrator.core.raft.journal import Journal, patch_library_journal_factory
 from orchestrator.core.raft.replay import Entry
 
 # SHA-256 of the library's files (0.3.17) that we replace or rely on.
@@ -103,10 +103,10 @@ def use_library_clock(clock: Callable[[], float]) -> Iterator[None]:
         _current.clock = before
 
 
-def prepare_library() -> None:
+def verify_and_patch_library() -> None:
     """Checks the version of `pysyncobj`, and makes it use our storage (`Journal`) and our clock. May be called repeatedly."""
     check_library_checksums()
-    install_in_library(library)
+    patch_library_journal_factory(library)
     library.monotonicTime = _now
 
 
@@ -125,7 +125,7 @@ class Engine(SyncObj):  # type: ignore[misc]
         rng: random.Random,
         queue_size: int,
     ) -> None:
-        prepare_library()
+        verify_and_patch_library()
         self.journal = journal
         self.adaptive = AdaptiveTimings(timings)
         self.clock = clock
@@ -263,11 +263,11 @@ class Engine(SyncObj):  # type: ignore[misc]
     def command_queue(self) -> Any:
         return self._SyncObj__commandsQueue
 
-    def next_heartbeat(self) -> float:
+    def next_heartbeat_time(self) -> float:
         """The time at which the leader next sends to its followers."""
         return float(self._SyncObj__newAppendEntriesTime)
 
-    def set_next_heartbeat(self, when: float) -> None:
+    def set_next_heartbeat_time(self, when: float) -> None:
         self._SyncObj__newAppendEntriesTime = when
 
     # ---- the log

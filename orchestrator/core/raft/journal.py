@@ -82,7 +82,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         else:
             self.base_configuration.CopyFrom(configuration)
             self._entries = [(NO_OP, FIRST_INDEX, 0)]
-            self._create_segment(self._build_checkpoint(configuration))
+            self._create_and_switch_to_segment(self._build_checkpoint(configuration))
         self.bytes_in_memory = sum(len(entry[0]) for entry in self._entries)
         self.entries_synced = self._entries[-1][1] if self._entries else 0
         self._allocate_spare_space()
@@ -191,7 +191,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._hard_state_dirty = False
         self.entries_synced = self._entries[-1][1]
         if self._offset >= max(SEGMENT_BYTES, self._retry_roll_at):
-            self._switch_to_new_segment()
+            self._switch_to_new_segment_if_room()
 
     def reserve(self, payload_bytes: int, records: int = 1) -> None:
         """Allocates space for `records` records with `payload_bytes` in all, plus a margin for terms and votes.
@@ -216,7 +216,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self.base_configuration = configuration
         self._queue_record(Kind.RESET, self._build_checkpoint(configuration).SerializeToString(), index, term)
         self.sync()
-        self._switch_to_new_segment()
+        self._switch_to_new_segment_if_room()
         self._remove_obsolete_segments()
 
     def align_with_snapshot(self, index: int, term: int, configuration: pb.RaftConfiguration, keep: int) -> None:
@@ -246,13 +246,13 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._commit_index = max(self._commit_index, index)
         self.deleteEntriesTo(max(0, index - keep - first))
 
-    def start_new_segment(self) -> None:
+    def start_new_segment_unless_small(self) -> None:
         """Starts a new segment, unless the current one is small.
 
         Called after a snapshot is stored, so that the current segment can be removed later."""
         if self._offset > _SMALL_SEGMENT:
             self.sync()
-            self._switch_to_new_segment()
+            self._switch_to_new_segment_if_room()
 
     # ---- writing
 
@@ -307,7 +307,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             configuration=configuration,
         )
 
-    def _create_segment(self, checkpoint: pb.RaftJournalCheckpoint) -> None:
+    def _create_and_switch_to_segment(self, checkpoint: pb.RaftJournalCheckpoint) -> None:
         """Creates the next segment. If the disk has no room, it raises DiskFull and the current segment stays in use."""
         name, sequence = _segment_name(self._next_sequence), self._next_sequence
         data = self._encode_record(
@@ -341,11 +341,11 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._next_sequence, self._synced_sequence = sequence + 1, sequence
         self._segments.append(Segment(name))
 
-    def _switch_to_new_segment(self) -> None:
+    def _switch_to_new_segment_if_room(self) -> None:
         """Starts a new segment if the disk has room for one, and frees the unused space of the old one."""
         assert self._file is not None and not self._pending
         try:
-            self._create_segment(self._build_checkpoint())
+            self._create_and_switch_to_segment(self._build_checkpoint())
             self._retry_roll_at = 0
         except DiskFull:
             self._retry_roll_at = self._offset + min(ALLOCATION_STEP, self._spare_bytes)
@@ -386,7 +386,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._next_sequence, self._synced_sequence = scan.sequence, scan.sequence - 1
 
 
-def install_in_library(library: Any) -> None:
+def patch_library_journal_factory(library: Any) -> None:
     """Lets `SyncObjConf.journalFile` accept a Journal. Other values go to the library's own function."""
     original = library.createJournal
     if getattr(original, "takes_journals", False):

@@ -55,12 +55,12 @@ class KeepaliveSender:
 
     def _run(self) -> None:
         while self._has_work.wait() and not self._stopping.wait(self._period):
-            self.send_keepalives()
+            self.send_keepalives_if_sync_is_slow()
             self._has_work.clear()
             if self._held is not None or self._stopping.is_set():
                 self._has_work.set()
 
-    def send_keepalives(self) -> None:
+    def send_keepalives_if_sync_is_slow(self) -> None:
         """Sends each peer a keepalive if a disk sync has lasted for at least one period, and at most MAX_KEEPALIVE_SECONDS."""
         held = self._held
         if held is None or not self._period <= self._clock() - held.since <= MAX_KEEPALIVE_SECONDS:

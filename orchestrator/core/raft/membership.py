@@ -64,7 +64,7 @@ def has_member(configuration: pb.RaftConfiguration, node_id: str, log_id: str) -
     return present is not None and is_same_log(present.log_id, log_id)
 
 
-def has_other_address(configuration: pb.RaftConfiguration, one: Member) -> bool:
+def is_listed_at_other_address(configuration: pb.RaftConfiguration, one: Member) -> bool:
     """Whether the configuration lists this member's node, but at another address."""
     present = member(configuration, one.node_id)
     return present is not None and present.address != one.address

@@ -43,11 +43,11 @@ from orchestrator.core.raft.log_ids import log_id
 from orchestrator.core.raft.mailbox import Mailbox, set_result_if_pending
 from orchestrator.core.raft.proposals import Outcome, Proposal
 from orchestrator.core.raft.recovery import SnapshotSummary, export
-from orchestrator.core.raft.sealing import sealer_from
+from orchestrator.core.raft.sealing import load_or_create_sealer
 from orchestrator.core.raft.service import RaftService
 from orchestrator.core.raft.snapshots import SnapshotStore
 from orchestrator.core.raft.stalls import StallWatch
-from orchestrator.core.raft.status import connected_and_responding_ids, member_of, status_of
+from orchestrator.core.raft.status import build_consensus_status, connected_and_responding_ids, member_from_proto
 from orchestrator.core.raft.transport import GrpcLinks
 
 log = logging.getLogger(__name__)
@@ -105,9 +105,9 @@ class RaftNode(Consensus):
         machine has been restored from the newest snapshot, but no later entry is applied yet."""
         self._mailbox.open()
         sys.setswitchinterval(_SWITCH_INTERVAL)
-        core = await asyncio.to_thread(self._load_core)
+        core = await asyncio.to_thread(self._lock_directory_and_load_core)
         if check is not None:
-            await check(core.logged_commands(), [member_of(each) for each in core.history.current.members])
+            await check(core.logged_commands(), [member_from_proto(each) for each in core.history.current.members])
         self._core = core
         self._links.attach_to_loop(asyncio.get_running_loop())
         self._keepalives.start()
@@ -115,11 +115,11 @@ class RaftNode(Consensus):
         self._thread = threading.Thread(target=self._run_ticks, name="raft-tick", daemon=True)
         self._thread.start()
 
-    def _load_core(self) -> Core:
+    def _lock_directory_and_load_core(self) -> Core:
         config = self.config
         directory = LocalDirectory(config.state_directory)
         self._lock_directory()
-        sealer = sealer_from(config.data_key)
+        sealer = load_or_create_sealer(config.data_key)
         spare = min(config.spare_bytes, shutil.disk_usage(directory.path).total // 20)  # it must not fill a tiny disk
         journal = Journal(
             directory, membership.initial_configuration(config.initial_members), sealer=sealer, spare_bytes=spare
@@ -198,7 +198,7 @@ class RaftNode(Consensus):
             core.journal._destroy()
 
     def _report_failure(self, failure: SwarmError) -> None:
-        self._set_leadership(Leadership(self._leadership.term, "", False, False))
+        self._set_leadership_and_notify(Leadership(self._leadership.term, "", False, False))
         for callback in list(self._on_failure):
             callback(failure)
 
@@ -225,7 +225,7 @@ class RaftNode(Consensus):
 
     def leadership_changed(self, leadership: Leadership) -> None:
         """Tells the event loop that the term, the leader or this member's role has changed. Called on the tick thread."""
-        self._mailbox.post(self._set_leadership, leadership)
+        self._mailbox.post(self._set_leadership_and_notify, leadership)
 
     def configuration_changed(self, configuration: pb.RaftConfiguration) -> None:
         """Passes the new list of members to the event loop. Called on the tick thread.
@@ -233,7 +233,7 @@ class RaftNode(Consensus):
         From now on, the transport refuses calls from the managers that `recovery.force_new_cluster` has dropped.
         """
         self._links.lost = frozenset(configuration.lost)
-        self._mailbox.post(self._set_configuration, configuration)
+        self._mailbox.post(self._set_configuration_and_notify, configuration)
 
     def _is_log_stalled(self) -> bool:
         """Whether this member's log has stopped advancing, because its disk hangs or is full.
@@ -247,9 +247,9 @@ class RaftNode(Consensus):
             log.warning("this manager's Raft log has stopped advancing; check whether its disk is full or hangs")
         else:
             log.info("this manager's Raft log advances again")
-        self._set_leadership(self._published)
+        self._set_leadership_and_notify(self._published)
 
-    def _set_leadership(self, leadership: Leadership) -> None:
+    def _set_leadership_and_notify(self, leadership: Leadership) -> None:
         """Stores who leads, and calls the `on_leadership` callbacks if that has changed.
 
         If this member leads but its log is stalled, it reports that nobody leads.
@@ -264,7 +264,7 @@ class RaftNode(Consensus):
         for callback in list(self._on_leadership):
             callback(leadership)
 
-    def _set_configuration(self, configuration: pb.RaftConfiguration) -> None:
+    def _set_configuration_and_notify(self, configuration: pb.RaftConfiguration) -> None:
         self._configuration, self.announced_addresses = configuration, {}
         self._notify_members_changed()
 
@@ -380,7 +380,7 @@ class RaftNode(Consensus):
 
     def members(self) -> tuple[Member, ...]:
         """The current members, voters and learners."""
-        return tuple(member_of(m) for m in self._configuration.members)
+        return tuple(member_from_proto(m) for m in self._configuration.members)
 
     def on_members(self, callback: Callable[[tuple[Member, ...]], None]) -> None:
         """Calls `callback` whenever the members change, or one of them announces a new address."""
@@ -399,8 +399,8 @@ class RaftNode(Consensus):
 
         Waiting for the log could take forever: without that member, there may be no majority to record its address.
         """
-        if membership.has_other_address(self._configuration, member):
-            self._links.post(self._links.try_address, member.node_id, member.address)
+        if membership.is_listed_at_other_address(self._configuration, member):
+            self._links.post(self._links.redial_at_address_if_down, member.node_id, member.address)
             self.announced_addresses[member.node_id] = member.address
             self._notify_members_changed()
 
@@ -476,8 +476,8 @@ class RaftNode(Consensus):
         if self._core is None:
             return ConsensusStatus("follower", 0, "", 0, 0, ())
         committed = self._core.history.in_force_at(self._core.commit_index)
-        moved_to = self.member.address if membership.has_other_address(committed, self.member) else ""
-        return status_of(self._core, self._configuration, self._leadership, moved_to)
+        moved_to = self.member.address if membership.is_listed_at_other_address(committed, self.member) else ""
+        return build_consensus_status(self._core, self._configuration, self._leadership, moved_to)
 
 
 def _yield_cpu() -> None:

@@ -84,7 +84,7 @@ class Proposal:
             self.end(NotLeader("this manager is not the leader; nothing was written, try again"))
 
 
-def overwritten_error() -> SwarmError:
+def entry_overwritten_error() -> SwarmError:
     """The error for a proposal whose entry a later leader has replaced, so that it is certainly not written."""
     return Unavailable("leadership changed before the write was replicated; it was not written, repeat it")
 

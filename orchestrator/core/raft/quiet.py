@@ -44,7 +44,7 @@ class HeartbeatPauses(Commands):
         if self.paused_until:
             self.paused_until = 0.0
             self.last_response.update({node: min(when, now) for node, when in self.last_response.items()})
-        is_quiet = now >= self._grown[1] + self.timings.quiet and self._are_all_peers_up_to_date()
+        is_quiet = now >= self._grown[1] + self.timings.quiet and self._is_log_committed_and_on_connected_peers()
         apart = self.timings.quiet * self.timings.quiet_periods
         if apart > _WHOLE_SECONDS_FROM:  # the process wakes at each whole second anyway
             apart = math.floor(now + apart) - now
@@ -52,7 +52,7 @@ class HeartbeatPauses(Commands):
         self._round = self.sequence, now
         super()._SyncObj__sendAppendEntries()
 
-    def _are_all_peers_up_to_date(self, *, responded_after: int = 0) -> bool:
+    def _is_log_committed_and_on_connected_peers(self, *, responded_after: int = 0) -> bool:
         """Whether the whole log is committed, and all connected peers have it.
 
         Each must also have answered a message whose sequence number is above `responded_after`.
@@ -67,10 +67,14 @@ class HeartbeatPauses(Commands):
     def _begin_heartbeat_pause(self) -> None:
         """Begins the pause that the last heartbeats announced, if all members have responded to them."""
         sequence, sent = self._round
-        if self.pause and self._is_connected_to_majority() and self._are_all_peers_up_to_date(responded_after=sequence):
+        if (
+            self.pause
+            and self._is_connected_to_majority()
+            and self._is_log_committed_and_on_connected_peers(responded_after=sequence)
+        ):
             self.last_response.update(dict.fromkeys(self.connected, sent + self.pause))
             self.paused_until, self.pause = sent + self.pause + self.timings.heartbeat, 0.0
-            self.set_next_heartbeat(self.paused_until)
+            self.set_next_heartbeat_time(self.paused_until)
 
     # ---- the follower
 
@@ -78,13 +82,13 @@ class HeartbeatPauses(Commands):
         super()._on_append_entries(node, message)
         if message.pause and message.term == self.term:
             self.paused_until = self.clock() + message.pause / 1000 + self.timings.heartbeat
-            self._expect_heartbeat(self.paused_until)
+            self._reset_election_timeout_for_heartbeat(self.paused_until)
 
     def _follow_leader(self, node: MemberNode) -> None:
         self.paused_until = 0.0
         super()._follow_leader(node)
 
-    def _expect_heartbeat(self, due: float) -> None:
+    def _reset_election_timeout_for_heartbeat(self, due: float) -> None:
         """Moves the election timeout as if heartbeats had kept arriving, with the next one expected at `due`."""
         self._leader_heard = due - self.timings.heartbeat
         self._postpone_election(self._leader_heard)
@@ -107,11 +111,11 @@ class HeartbeatPauses(Commands):
         if not self.paused_until:
             return
         if self.role is RaftRole.LEADER:
-            self.set_next_heartbeat(0.0)
+            self.set_next_heartbeat_time(0.0)
             return
         due, self.paused_until = self.paused_until, 0.0
         if (now := self.clock()) < due and not self._leader_lost:
-            self._expect_heartbeat(now)
+            self._reset_election_timeout_for_heartbeat(now)
             if self.leader_node is not None:
                 self._send_check_leader(self.leader_node)
 

@@ -35,7 +35,7 @@ class PendingReads:
         """Whether reads have arrived for which the leader has not yet asked a majority to confirm that it still leads."""
         return bool(self._new)
 
-    def request_confirmation(self, next_sequence: int, commit_index: int) -> None:
+    def assign_sequence_to_new_reads(self, next_sequence: int, commit_index: int) -> None:
         """Makes the new reads wait until a majority answers message `next_sequence` or a later one.
 
         They also wait until `commit_index` is applied.
@@ -43,7 +43,7 @@ class PendingReads:
         self._asked.extend(_Read(next_sequence, commit_index, done) for done in self._new)
         self._new.clear()
 
-    def answer_confirmed(self, proven_sequence: int, applied_index: int) -> None:
+    def answer_confirmed_reads(self, proven_sequence: int, applied_index: int) -> None:
         """Answers the reads that a majority has confirmed, and whose commit index is applied.
 
         `proven_sequence` is the number of the last message that a majority has answered.

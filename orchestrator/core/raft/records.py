@@ -115,7 +115,7 @@ class SegmentScan:
             self.end += encoded_size(len(record.payload))
             self.sequence += 1
 
-    def check_tail(self) -> None:
+    def raise_if_tail_was_synced(self) -> None:
         """Raises SegmentDamaged if a later record proves that the unreadable record at `end` had been synced."""
         view = memoryview(self.data)
         # Records start at aligned offsets. find() skips the zeros of unused space quickly.

@@ -21,7 +21,7 @@ from orchestrator.core.raft import membership
 from orchestrator.core.raft.commands import REGULAR
 from orchestrator.core.raft.disk import LocalDirectory
 from orchestrator.core.raft.journal import Journal
-from orchestrator.core.raft.sealing import sealer_from
+from orchestrator.core.raft.sealing import load_or_create_sealer
 from orchestrator.core.raft.snapshots import SnapshotDamaged, SnapshotFile, SnapshotStore
 
 
@@ -56,7 +56,7 @@ def force_new_cluster(
     if not is_dir(state_directory) or not any(state_directory.glob("*.journal")):
         raise FailedPrecondition(f"{state_directory} holds no log; recover on a host that was a manager")
     directory = LocalDirectory(state_directory)
-    sealer = sealer_from(data_key)
+    sealer = load_or_create_sealer(data_key)
     journal = Journal(directory, pb.RaftConfiguration(), sealer=sealer)
     try:
         snapshot = SnapshotStore(directory, sealer).newest()
@@ -94,7 +94,7 @@ def replay(state_directory: Path, machine: StateMachine, *, data_key: Path | byt
 
     Raises InternalError if the files are damaged.
     """
-    directory, sealer = LocalDirectory(state_directory), sealer_from(data_key)
+    directory, sealer = LocalDirectory(state_directory), load_or_create_sealer(data_key)
     snapshots, journal = SnapshotStore(directory, sealer), Journal(directory, pb.RaftConfiguration(), sealer=sealer)
     try:
         if (snapshot := snapshots.newest()) is not None:
@@ -169,7 +169,7 @@ def restore(
         )
     source = SnapshotStore(LocalDirectory(path.parent))
     alone = membership.initial_configuration([member])
-    sealer = sealer_from(data_key)
+    sealer = load_or_create_sealer(data_key)
     target = SnapshotStore(directory, sealer)
     target.write(summary.index, summary.term, alone, source.chunks(source.read_header(path.name)))
     journal = Journal(directory, alone, sealer=sealer)

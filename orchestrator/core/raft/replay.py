@@ -62,7 +62,7 @@ class Replay:
             try:
                 for record in found:
                     self._apply_record(record, name)
-                found.check_tail()
+                found.raise_if_tail_was_synced()
             except SegmentDamaged as error:
                 raise self._damage_error(name, str(error)) from error
             except UnknownSchema as error:

@@ -107,7 +107,7 @@ class Replication(Elections):
     def _SyncObj__sendAppendEntries(self) -> None:
         """Sends each connected peer its next batch, or a heartbeat."""
         now = self.clock()
-        self.set_next_heartbeat(now + self.timings.heartbeat)
+        self.set_next_heartbeat_time(now + self.timings.heartbeat)
         self.commit_due_at, self._commit_sent = float("inf"), self.commit_index
         for node in self.peers():
             if node in self.connected:
@@ -197,7 +197,7 @@ class Replication(Elections):
             if not delivered:
                 progress.snapshot_sent = 0
 
-    def last_index_of_slowest_member(self) -> int:
+    def last_index_of_slowest_connected_member(self) -> int:
         """The last entry that every connected member has, or will have after installing the snapshot that it was sent.
 
         The log should keep the entries after it, because some member still needs them. If this member does not lead, or
@@ -263,7 +263,7 @@ class Replication(Elections):
     def _schedule_next_message(self, node: MemberNode, progress: PeerProgress) -> None:
         """Makes the next message due now if the peer lacks entries, or soon if it only lacks the commit index."""
         if self.base_index < self.next_index[node] <= self.last_index:
-            self.set_next_heartbeat(0.0)
+            self.set_next_heartbeat_time(0.0)
         elif progress.commit_sent < min(self.commit_index, self.match_index.get(node, 0)):
             self._send_commit_index_soon()
 
@@ -328,7 +328,7 @@ class Replication(Elections):
         if previous >= self.base_index and not self._check_previous_entry(previous, message.previous_term, response):
             return 0
         end = previous + len(message.terms)
-        missing = self._first_missing_index(message)
+        missing = self._first_missing_or_conflicting_index(message)
         if missing <= end:
             needed = (sum(map(len, message.commands)), len(message.commands))
             try:
@@ -338,7 +338,7 @@ class Replication(Elections):
                     log.warning("%s", error)
                 self._no_room_for, end = needed, missing - 1
             else:
-                self._append_from(message, missing)
+                self._overwrite_log_from(message, missing)
         # Entries up to the base of the log are committed, hence equal.
         verified = max(end, self.base_index)
         response.success, response.match_index = True, verified
@@ -372,7 +372,7 @@ class Replication(Elections):
         response.try_next = index
         return False
 
-    def _first_missing_index(self, message: pb.AppendEntries) -> int:
+    def _first_missing_or_conflicting_index(self, message: pb.AppendEntries) -> int:
         """The index of the first entry in the message that our log does not hold."""
         index = message.previous_index
         for index, term in enumerate(message.terms, message.previous_index + 1):
@@ -383,7 +383,7 @@ class Replication(Elections):
                 return index
         return index + 1
 
-    def _append_from(self, message: pb.AppendEntries, first: int) -> None:
+    def _overwrite_log_from(self, message: pb.AppendEntries, first: int) -> None:
         """Appends the message's entries from index `first` on, and replaces any entries that our log has there."""
         if first <= self.last_index:
             if first <= self.commit_index:

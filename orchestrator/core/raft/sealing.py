@@ -54,7 +54,7 @@ def open_sealed(sealer: Sealer | None, data: bytes, context: bytes) -> bytes:
     return sealer.open(data, context)
 
 
-def sealer_from(path: Path | bytes | None) -> Sealer | None:
+def load_or_create_sealer(path: Path | bytes | None) -> Sealer | None:
     """Returns a `Sealer` for `path`, which is either a key file or the key's bytes. Returns None if `path` is None.
 
     A missing key file is created with a random key. Raises FailedPrecondition if the file has the wrong size.

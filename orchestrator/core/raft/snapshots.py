@@ -63,7 +63,7 @@ def _encode_block(kind: int, data: bytes) -> bytes:
     return _BLOCK.pack(_MAGIC, kind, len(data), zlib.crc32(data, kind)) + data
 
 
-def _associated_data(number: int) -> bytes:
+def _block_associated_data(number: int) -> bytes:
     return b"block %d" % number
 
 
@@ -147,7 +147,7 @@ class SnapshotStore:
             kind, data, offset = self._read_block(file, name, offset)
             if kind == _SEALED:
                 try:
-                    yield _STATE, open_sealed(self._sealer, data, _associated_data(number))
+                    yield _STATE, open_sealed(self._sealer, data, _block_associated_data(number))
                 except DecryptionFailed as error:
                     raise FailedPrecondition(f"the Raft snapshot {name} cannot be decrypted: {error}") from error
             else:
@@ -259,7 +259,7 @@ class SnapshotFileWriter:
     def add_block(self, kind: int, data: bytes) -> None:
         assert self._file is not None
         if kind == _STATE and self._sealer is not None:
-            kind, data = _SEALED, self._sealer.seal(data, _associated_data(self._number))
+            kind, data = _SEALED, self._sealer.seal(data, _block_associated_data(self._number))
         self._number += 1
         block = _encode_block(kind, data)
         self._file.write(self._offset, block)

@@ -39,13 +39,13 @@ class StallWatch:
 
     def start(self) -> None:
         self._checked_at = time.monotonic()
-        self._timer = asyncio.get_running_loop().call_later(aligned(INTERVAL), self._update_stalled_state)
+        self._timer = asyncio.get_running_loop().call_later(aligned(INTERVAL), self._check_for_stall_and_reschedule)
 
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _update_stalled_state(self) -> None:
+    def _check_for_stall_and_reschedule(self) -> None:
         self.start()
         self._missed += 1
         if self.is_stalled != (self._missed > CHECKS):

@@ -6,7 +6,7 @@ from orchestrator.core.consensus import ConsensusStatus, Leadership, Member, Mem
 from orchestrator.core.raft.core import Core
 
 
-def status_of(
+def build_consensus_status(
     core: Core, configuration: pb.RaftConfiguration, leadership: Leadership, moved_to: str
 ) -> ConsensusStatus:
     """This member's role, term and indexes, and whether each member is reachable.
@@ -21,7 +21,7 @@ def status_of(
     matched = {node.id: index for node, index in core.match_index.copy().items()} | {own_id: core.last_index}
     members = tuple(
         MemberStatus(
-            member=member_of(m),
+            member=member_from_proto(m),
             reachable=m.node_id == own_id or m.node_id in reachable,
             leader=m.node_id == leader_id,
             match_index=matched.get(m.node_id, 0),
@@ -34,7 +34,7 @@ def status_of(
     )
 
 
-def member_of(entry: pb.RaftMember) -> Member:
+def member_from_proto(entry: pb.RaftMember) -> Member:
     return Member(entry.node_id, entry.address, entry.log_id)
 
 

@@ -260,7 +260,7 @@ class GrpcLinks(Links):
         for link in self._links.values():
             link.redial(link.address)
 
-    def try_address(self, node_id: str, address: str) -> None:
+    def redial_at_address_if_down(self, node_id: str, address: str) -> None:
         """Connects to a member at another address, unless its link works. The peer there must have the member's certificate."""
         link = self._links.get(node_id)
         if link is not None and not link.up and link.address != address:
@@ -300,7 +300,7 @@ class GrpcLinks(Links):
             channel = open_blocking_channel(node.address, self.tls(), node.id)
             try:
                 rpc.RaftStub(channel).InstallSnapshot(
-                    _as_part_messages(offer, parts), timeout=_SNAPSHOT_TIMEOUT, metadata=log_id_metadata(node)
+                    _snapshot_parts_with_offer(offer, parts), timeout=_SNAPSHOT_TIMEOUT, metadata=log_id_metadata(node)
                 )
                 delivered = True
             finally:
@@ -401,7 +401,7 @@ def requested_log_id(metadata: Iterable[tuple[str, str | bytes]] | None) -> str:
     return next((str(value) for key, value in metadata or () if key == _LOG_KEY), "")
 
 
-def _as_part_messages(offer: pb.RaftSnapshotOffer, parts: Iterator[bytes]) -> Iterator[pb.RaftSnapshotPart]:
+def _snapshot_parts_with_offer(offer: pb.RaftSnapshotOffer, parts: Iterator[bytes]) -> Iterator[pb.RaftSnapshotPart]:
     first = True
     for data in parts:
         yield pb.RaftSnapshotPart(offer=offer if first else None, data=data)

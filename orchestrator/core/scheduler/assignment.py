@@ -22,19 +22,19 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.queries.clones import closed_egress
+from orchestrator.core.queries.clones import deny_all_egress
 from orchestrator.core.queries.isolated_nodes import is_isolated_node
 from orchestrator.core.queries.node_filters import Refusals, all_node_requirements, explain_unsuitable_node
 from orchestrator.core.queries.pods import revision_with_listed_sidecars, sidecar_revisions_of, sidecar_task
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId, forms_quorum, member_id
 from orchestrator.core.queries.tallies import NodeTally
-from orchestrator.core.scheduler.members import destination_nodes
+from orchestrator.core.scheduler.members import destination_node_ids_by_slot
 from orchestrator.core.scheduler.node_cache import NodeCache
 from orchestrator.core.scheduler.preemption import tasks_to_preempt
-from orchestrator.core.scheduler.reserve import node_with_usable_reserve, with_reserve_as_free
+from orchestrator.core.scheduler.reserve import node_with_usable_reserve, tally_with_host_reserve_free
 from orchestrator.core.store import Change, SetDesiredState, Snapshot, Update, copy_of
-from orchestrator.core.store.decisions import Waiting, set_waiting_reason
+from orchestrator.core.store.decisions import Waiting, changes_to_set_waiting_reason
 from orchestrator.core.store.states import holds_node_resources, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.task_table import slot_key
@@ -58,11 +58,11 @@ class Assigner:
         self.demand = all_node_requirements(self.snapshot, self.revision.service_id, self.revision.spec.task)
         service = self.snapshot.services.get(self.revision.service_id)
         has_quorum = service is not None and forms_quorum(self.snapshot, service)
-        self.places = destination_nodes(self.snapshot, service) if service and has_quorum else {}
+        self.places = destination_node_ids_by_slot(self.snapshot, service) if service and has_quorum else {}
         self.places.update((id_, node_id) for id_, node_id in self.members.items() if id_ in self.places)
 
     def leave_pending(self, task: Task, reason: Waiting) -> Iterable[Change]:
-        return set_waiting_reason(self.now, task, reason)
+        return changes_to_set_waiting_reason(self.now, task, reason)
 
     def try_assign_to_node(
         self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False
@@ -70,7 +70,7 @@ class Assigner:
         """Assigns a task to a given node. If the node cannot run it, adds the reason to `refusals` and returns None.
 
         In that case it also adds to `displaced` the tasks with low priority that must stop to make room."""
-        if self._was_planned_with_main_task(task, found):
+        if self._can_sidecar_skip_node_checks(task, found):
             return self.assign(task, found)
         static = self.demand.why_node_is_unsuitable(found.node, refusals, has_data=has_data)
         reason = static or self.demand.why_node_has_no_room(found, task, refusals)
@@ -82,7 +82,7 @@ class Assigner:
         refusals.add(reason)
         return None
 
-    def _was_planned_with_main_task(self, task: Task, found: NodeTally) -> bool:
+    def _can_sidecar_skip_node_checks(self, task: Task, found: NodeTally) -> bool:
         """Whether this is a sidecar whose needs were already checked on this node, when its main task was placed there.
 
         Returns False anyway if the node runs a service that the sidecar must avoid (`--avoid`), or if the generic
@@ -100,15 +100,15 @@ class Assigner:
         if (leaving := self._predecessor_whose_stop_makes_room(task, is_suitable)) is not None:
             return self._assign_in_place_of_predecessor(task, self.tallies[leaving.node_id], leaving)
         found = self.tallies.get(node_with_usable_reserve(self.snapshot, task, self.demand.resources))
-        if found is None or not is_suitable(found) or self._has_predecessor_on(task, found):
+        if found is None or not is_suitable(found) or self._slot_holds_resources_on(task, found):
             return None
         return (
             None
-            if self.demand.why_node_has_no_room(with_reserve_as_free(found), task, Refusals())
+            if self.demand.why_node_has_no_room(tally_with_host_reserve_free(found), task, Refusals())
             else self.assign(task, found)
         )
 
-    def _has_predecessor_on(self, task: Task, found: NodeTally) -> bool:
+    def _slot_holds_resources_on(self, task: Task, found: NodeTally) -> bool:
         slot = self.snapshot.tasks.in_slot(task.service_id, slot_key(task))
         return any(other.node_id == found.node.id and holds_node_resources(other) for other in slot)
 
@@ -132,7 +132,7 @@ class Assigner:
             return False
         held, wanted = old.spec.task.reservations, self.demand.resources
         if found.node.id == node_with_usable_reserve(self.snapshot, task, wanted):
-            found = with_reserve_as_free(found)
+            found = tally_with_host_reserve_free(found)
         free_memory = max(0, found.memory_bytes + held.memory_bytes)
         if wanted.nano_cpus > found.nano_cpus + held.nano_cpus or wanted.memory_bytes > free_memory:
             return False
@@ -185,7 +185,7 @@ class Assigner:
             )
         assigned.node_id = found.node.id
         if is_isolated_node(self.snapshot, found.node.id):
-            assigned.team_limits.egress.CopyFrom(closed_egress())
+            assigned.team_limits.egress.CopyFrom(deny_all_egress())
         assigned.inherited.extend(
             each.volume
             for each in anonymous.anonymous_volumes_inherited_by(self.snapshot, task)
@@ -199,5 +199,5 @@ class Assigner:
         status.ClearField("remedy")
         status.at.CopyFrom(self.at)
         found.add_task(assigned, self.demand.resources, self.demand.avoid)
-        self.cache.invalidate_rankings_of_node(assigned.node_id, assigned.service_id)
+        self.cache.record_tally_change(assigned.node_id, assigned.service_id)
         return Update(assigned)

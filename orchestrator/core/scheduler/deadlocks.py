@@ -83,7 +83,7 @@ def _blocking_tasks_by_node(snapshot: Snapshot, update: _BlockedUpdate, *, of: _
         is_avoided = old.service_name in tally_node(snapshot, node).conflicting_services(
             of.new.service_name, of.spec.placement.avoid
         )
-        if is_avoided and would_fit_without_revision(snapshot, of.new, of.spec, node, old.revision_id):
+        if is_avoided and is_blocked_only_by_revision(snapshot, of.new, of.spec, node, old.revision_id):
             yield [
                 each
                 for each in snapshot.tasks.on_node(node.id)
@@ -91,7 +91,7 @@ def _blocking_tasks_by_node(snapshot: Snapshot, update: _BlockedUpdate, *, of: _
             ]
 
 
-def would_fit_without_revision(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, revision_id: str) -> bool:
+def is_blocked_only_by_revision(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, revision_id: str) -> bool:
     """Whether `task` does not fit on the node now, but would if the tasks of this revision were gone."""
     demand, location = all_node_requirements(snapshot, task.service_id, spec), locate_slot_data(snapshot, task, spec)
     only_node = task.node_id or (location.node_id if location and location.is_required else "")

@@ -51,7 +51,7 @@ from orchestrator.core.volumes.waits import (
     REMOVED,
     status_for_unusable_data_node,
     why_cannot_start_on_primary,
-    why_volume_state_is_unknown,
+    why_newest_files_are_unknown,
     why_waits_for_missing_files,
     why_waits_for_removed_node,
 )
@@ -88,7 +88,7 @@ class RevisionPlacer:
                 yield from self._place_and_set_primary_node(task, volumes)
             else:
                 others.append(task)
-        yield from self._veto_unsafe_assignments(others, self._place_near_data_or_anywhere(others))
+        yield from self._veto_or_complete_assignments(others, self._place_near_data_or_anywhere(others))
 
     def _depends_on_anonymous_volume(self, task: Task) -> bool:
         return bool(
@@ -121,13 +121,13 @@ class RevisionPlacer:
             why_waits_for_old_writer(self.snapshot, task, self.spec)
             or why_waits_for_old_task_to_stop(self.snapshot, task)
             or why_waits_for_removed_node(self.snapshot, task, self.spec)
-            or why_volume_state_is_unknown(self.snapshot, volumes)
+            or why_newest_files_are_unknown(self.snapshot, volumes)
             or why_cannot_start_on_primary(self.snapshot, task, [each for each in volumes if each.home.node_id])
         )
 
     def _place_and_set_primary_node(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
         """Places a task, and makes its node the primary of the volumes that have none."""
-        changes = list(self._veto_unsafe_assignments([task], self._place_near_data_or_anywhere([task])))
+        changes = list(self._veto_or_complete_assignments([task], self._place_near_data_or_anywhere([task])))
         assigned = (each.object for each in changes if isinstance(each, Update))
         node_id = next((obj.node_id for obj in assigned if isinstance(obj, Task)), "")
         for volume in volumes:
@@ -164,12 +164,12 @@ class RevisionPlacer:
             yield from self.placement.place_anywhere(free)
 
     def _locate_data(self, task: Task) -> DataLocation | None:
-        shared_on = self._nodes_sharing_volumes(task) if self.sharing.linked.ids else ()
+        shared_on = self._best_nodes_for_shared_volumes(task) if self.sharing.linked.ids else ()
         return locate_slot_data(
             self.snapshot, task, self.spec, self.now, new_primaries=self.new_primaries, shared_on=shared_on
         )
 
-    def _nodes_sharing_volumes(self, task: Task) -> list[str]:
+    def _best_nodes_for_shared_volumes(self, task: Task) -> list[str]:
         """The ids of the best nodes for a task that shares volumes with other services: the nodes where those run.
 
         Only nodes that meet the revision's constraints are chosen. If none does, and the service's replicas share a
@@ -203,11 +203,11 @@ class RevisionPlacer:
         if location.is_required:
             reasons = (explain_unsuitable_node(reason, refusals, self.assigner.demand) for reason in refusals.counts)
             yield from self.assigner.leave_pending(
-                task, self._status_waiting_for_data_node(location, next(reasons, REMOVED))
+                task, self._schedule_wake_and_explain_data_wait(location, next(reasons, REMOVED))
             )
         return location.is_required
 
-    def _status_waiting_for_data_node(self, location: DataLocation, why: str) -> Waiting:
+    def _schedule_wake_and_explain_data_wait(self, location: DataLocation, why: str) -> Waiting:
         self.wakes.append(location.awaited_until)
         return status_for_unusable_data_node(self.snapshot, self.spec, location, why)
 
@@ -231,7 +231,7 @@ class RevisionPlacer:
         is_up = node.status.state == NODE_STATE_READY  # the remedies need the node
         return why_waits_for_missing_files(self.snapshot, task, self.spec, node) if is_up else None
 
-    def _veto_unsafe_assignments(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
+    def _veto_or_complete_assignments(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
         """Yields the changes, but leaves a task pending if it must not start or use its volumes on the chosen node."""
         waiting = {task.id: task for task in tasks}
         for change in changes:
@@ -254,5 +254,5 @@ class RevisionPlacer:
         for location in locate_awaited_anonymous_volumes(self.snapshot, assigned, self.now):
             if location.node_id != assigned.node_id:
                 why = f"is not {self.snapshot.nodes.name_of(assigned.node_id)}, where the task must run"
-                return self._status_waiting_for_data_node(location, why)
+                return self._schedule_wake_and_explain_data_wait(location, why)
         return None

@@ -34,7 +34,7 @@ def destination_node_of(snapshot: Snapshot, member: QuorumMember) -> str:
     return next((task.node_id for task in reversed(member.tasks) if is_live(task) and task.node_id), member.node_id)
 
 
-def destination_nodes(snapshot: Snapshot, service: Service) -> dict[MemberId, str]:
+def destination_node_ids_by_slot(snapshot: Snapshot, service: Service) -> dict[MemberId, str]:
     """The id of the node where each slot of the service, and of its quorum's other services, will be after any move."""
     members = (
         member
@@ -52,7 +52,7 @@ class QuorumMemberCounts:
         self._nodes = Counter(node_id for id_, node_id in places.items() if id_ not in left_out)
         self._zones = Counter(filter(None, (zone_of(snapshot.nodes.get(id_)) for id_ in self._nodes.elements())))
 
-    def on_node_and_in_zone(self, node: Node) -> tuple[int, int]:
+    def count_on_node_and_in_zone(self, node: Node) -> tuple[int, int]:
         """The number of members on the node, and in its zone. A node without a zone is its own zone."""
         return self._nodes[node.id], self._zones[zone_of(node)] or self._nodes[node.id]
 
@@ -64,8 +64,8 @@ def node_sort_key_for_move(
 
     As for a new task, it prefers nodes without other members of the quorum, and then those with few of the service's
     replicas."""
-    places = destination_nodes(snapshot, service)
+    places = destination_node_ids_by_slot(snapshot, service)
     crowds = QuorumMemberCounts(snapshot, places if forms_quorum(snapshot, service) else {}, leaving)
     replicas = (node_id for id_, node_id in places.items() if node_id and id_[0] == service.id and id_ not in leaving)
     spread = TaskSpread(snapshot, service.spec.task.placement.spread, replicas)
-    return lambda node: [*crowds.on_node_and_in_zone(node), *spread.task_counts_in_branches_and_node(node)]
+    return lambda node: [*crowds.count_on_node_and_in_zone(node), *spread.task_counts_in_branches_and_node(node)]

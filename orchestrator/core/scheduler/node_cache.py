@@ -57,7 +57,7 @@ class NodeCache:
         The service's spec decides whether an exited task's resources stay reserved for its successor."""
         self._touched.update(snapshot.tasks.node_ids_with_exited_tasks(service_id))
 
-    def touch_uncommitted_changes(self, snapshot: Snapshot, changes: Iterable[Change]) -> None:
+    def touch_nodes_affected_by_changes(self, snapshot: Snapshot, changes: Iterable[Change]) -> None:
         """Marks nodes to be counted again if these uncommitted changes affect them. `snapshot` does not contain the changes.
 
         Changes of type `Create` or `Update` to a task are ignored."""
@@ -71,7 +71,8 @@ class NodeCache:
     def estimate_recount_size(self, snapshot: Snapshot) -> int:
         """Roughly how much work it is to count the changed nodes again. Similar tasks on one node are one unit of work."""
         return sum(
-            len(snapshot.tasks.count_resource_holders(node_id)) for node_id in self._node_ids_to_recount(snapshot)
+            len(snapshot.tasks.count_resource_holders_by_revision(node_id))
+            for node_id in self._node_ids_to_recount(snapshot)
         )
 
     def _node_ids_to_recount(self, snapshot: Snapshot) -> Iterable[str]:
@@ -94,7 +95,7 @@ class NodeCache:
                         del self._nodes_of[service_id]
             if new is not None:
                 self.tallies[node_id] = new
-            self.invalidate_rankings_of_node(node_id, *(new.by_service if new is not None else ()))
+            self.record_tally_change(node_id, *(new.by_service if new is not None else ()))
         self._touched = set()
 
     @contextmanager
@@ -109,7 +110,7 @@ class NodeCache:
             self._touched.update(self.tallies)
             raise
 
-    def invalidate_rankings_of_node(self, node_id: str, *service_ids: str) -> None:
+    def record_tally_change(self, node_id: str, *service_ids: str) -> None:
         """Records that the node's tasks or free resources have changed, and that it now has tasks of these services."""
         self.explanations.clear()
         if node_id in self.tallies:
@@ -124,13 +125,13 @@ class NodeCache:
         found = self.tallies.get(claim.task.node_id)
         if found is None or (devices := found.reserve_claim(claim)) is None:
             return None
-        self.invalidate_rankings_of_node(found.node.id)
+        self.record_tally_change(found.node.id)
         return HeldReservation(claim, devices)
 
     def release_reservation(self, hold: HeldReservation) -> None:
         node_id = hold.claim.task.node_id
         self.tallies[node_id].release_claim(hold.claim, hold.devices)
-        self.invalidate_rankings_of_node(node_id)
+        self.record_tally_change(node_id)
 
     @contextmanager
     def claims_reserved_temporarily(self, claims: Iterable[SlotResourceClaim]) -> Iterator[None]:

@@ -109,19 +109,20 @@ class Placement:
         tree, last_resort = SpreadTree(request), node_where_slot_keeps_failing(self.snapshot, task)
         suitable = [each for each in self.tallies.values() if not self.demand.why_node_is_unsuitable(each.node, unread)]
         ranks = {
-            each.node.id: (each.node.id == last_resort, crowds.on_node_and_in_zone(each.node)) for each in suitable
+            each.node.id: (each.node.id == last_resort, crowds.count_on_node_and_in_zone(each.node))
+            for each in suitable
         }
         for rank in sorted(set(ranks.values())):
             alike = {node_id for node_id, each in ranks.items() if each == rank}
             for each in suitable:
                 tree.rank_node(each)
-            if found := tree.best_node(partial(self._is_node_refused, task, alike)):
+            if found := tree.best_node(partial(self._is_node_excluded_or_full, task, alike)):
                 return self.assigner.assign(task, found)
             if assigned := self.assigner.assign_as_successor(task, partial(_is_node_among, alike)):
                 return assigned
         return None
 
-    def _is_node_refused(self, task: Task, allowed: Collection[str], found: NodeTally) -> bool:
+    def _is_node_excluded_or_full(self, task: Task, allowed: Collection[str], found: NodeTally) -> bool:
         return (
             not _is_node_among(allowed, found) or self.demand.why_node_has_no_room(found, task, Refusals()) is not None
         )

@@ -26,6 +26,6 @@ def node_with_usable_reserve(snapshot: Snapshot, task: Task, wanted: Resources) 
     return placed.node_id if is_rollback or wanted.memory_bytes <= last.spec.task.reservations.memory_bytes else ""
 
 
-def with_reserve_as_free(found: NodeTally) -> NodeTally:
+def tally_with_host_reserve_free(found: NodeTally) -> NodeTally:
     """A read-only copy of the node's counts, in which the memory that the host reserves for itself is free too."""
     return replace(found, memory_bytes=found.memory_bytes + found.node.description.memory_reserve_bytes)

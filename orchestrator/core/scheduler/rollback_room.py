@@ -40,13 +40,13 @@ class RollbackReservations:
     @cached_property
     def _claims_by_rollback_scope(self) -> dict[tuple[str, str], list[SlotResourceClaim]]:
         found: dict[tuple[str, str], list[SlotResourceClaim]] = {}
-        for service in self._undoable_services():
+        for service in self._services_that_may_roll_back():
             with self.faults.guard(STEP, kinds.SERVICE, service.id):
                 if claims := list(resource_claims_for_rollback(self.snapshot, service)):
                     found.setdefault(self._rollback_scope_of(service.spec), []).extend(claims)
         return found
 
-    def _undoable_services(self) -> Iterator[Service]:
+    def _services_that_may_roll_back(self) -> Iterator[Service]:
         """The services whose updates may still be undone."""
         yield from self.snapshot.services.updating()
         for stack, served in self._stacks_with_unfinished_release.items():

@@ -60,7 +60,7 @@ def node_where_slot_keeps_failing(snapshot: Snapshot, task: Task) -> str:
     return nodes.pop() if len(nodes) == 1 else ""
 
 
-def branches_of(node: Node, preferences: Sequence[str]) -> list[BranchKey]:
+def spread_branches_of_node(node: Node, preferences: Sequence[str]) -> list[BranchKey]:
     """The groups that the node is in by these placement preferences, widest first: for example its zone, then its
     rack."""
     values = tuple(attribute(node, key) for key in preferences)
@@ -81,7 +81,7 @@ class TaskSpread:
         self._tasks = Counter(branch for id_ in self._node_ids for branch in self._paths[id_])
 
     def _branches_down_to_node(self, node: Node) -> list[BranchKey]:
-        branches = branches_of(node, self._preferences)
+        branches = spread_branches_of_node(node, self._preferences)
         return [*branches, (*(branches[-1] if branches else ()), node.id)]
 
     def task_counts_in_branches_and_node(self, node: Node) -> list[int]:
@@ -138,7 +138,7 @@ class SpreadTree:
         self.remove(node_id)
         leaf = self._root
         path = [leaf]
-        for key in branches_of(tally.node, self._preferences):
+        for key in spread_branches_of_node(tally.node, self._preferences):
             leaf = leaf.branches.setdefault(key, _Branch())
             path.append(leaf)
         for branch in path:

@@ -45,7 +45,7 @@ def alert_watch_of(service: Service) -> AlertWatch:
     return service.canary.alert_watch if service.HasField("canary") else service.update_status.alert_watch
 
 
-def lacks_alert_verdict(service: Service) -> bool:
+def awaits_alert_verdict(service: Service) -> bool:
     """Whether the service has an update or a canary whose alerts are still to be evaluated.
 
     False once that update or canary has failed. Also false for a rollback, because alerts never fail one."""
@@ -59,7 +59,7 @@ def alerts_that_can_fail_update(snapshot: Snapshot, service: Service) -> list[Re
     config = service.spec.update
     can_fail = config.failure_action != types.FAILURE_ACTION_CONTINUE and config.max_failure_ratio < 1
     if (
-        not (lacks_alert_verdict(service) and can_fail)
+        not (awaits_alert_verdict(service) and can_fail)
         or is_job(service.spec)
         or main_service_of(snapshot, service.id) is not None
     ):

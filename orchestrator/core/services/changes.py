@@ -19,11 +19,11 @@ from orchestrator.core.queries.pods import main_service_of, sidecars_of
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.closed_paths import close_protected_paths
 from orchestrator.core.services.gate import AdmittedChanges, ProposedServiceChange, check_and_plan_service_change
-from orchestrator.core.services.isolation import save_routes_in_clones
+from orchestrator.core.services.isolation import save_removed_routes_in_clones
 from orchestrator.core.services.references import with_object_ids
 from orchestrator.core.services.revisions import next_revision
 from orchestrator.core.services.rollbacks import save_routes_in_revision
-from orchestrator.core.services.routes import remove_routes_from_stack_siblings
+from orchestrator.core.services.routes import plan_route_removal_from_stack_siblings
 from orchestrator.core.services.secret_variables import check_new_secret_variables
 from orchestrator.core.services.verdicts import last_successful_revision_id, successful_revision_numbers_including
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
@@ -49,7 +49,7 @@ def create_service(
     service.keeps_hostnames, service.created_by_level = True, SUPPORTED
     service.slot_data.extend(inherited_directories(snapshot, service))
     revision = types_pb2.ServiceRevision(id=service.revision_id, service_id=service.id, number=1, spec=stored)
-    taken = remove_routes_from_stack_siblings(snapshot, stored) if take_routes else ()
+    taken = plan_route_removal_from_stack_siblings(snapshot, stored) if take_routes else ()
     return check_and_plan_service_change(
         snapshot, ProposedServiceChange(types_pb2.Service(), service, [Create(revision)], taken, in_release=in_release)
     )
@@ -88,7 +88,7 @@ def update_service(
     if not is_rollback:
         check_new_secret_variables(snapshot, stored, service.spec)
     postpone_declarations(stored, service.spec)
-    taken = remove_routes_from_stack_siblings(snapshot, stored) if take_routes else ()
+    taken = plan_route_removal_from_stack_siblings(snapshot, stored) if take_routes else ()
     current = snapshot.revisions.get(service.revision_id)
     changed = copy_of(service)
     changed.spec.CopyFrom(stored)
@@ -174,7 +174,11 @@ def remove_service(snapshot: Snapshot, service: types_pb2.Service) -> list[Chang
     changed.removing = True
     if not service.spec.routes:
         return [Update(changed)]
-    return [Update(changed), *close_protected_paths(snapshot, service), *save_routes_in_clones(snapshot, service.spec)]
+    return [
+        Update(changed),
+        *close_protected_paths(snapshot, service),
+        *save_removed_routes_in_clones(snapshot, service.spec),
+    ]
 
 
 def check_updatable(service: types_pb2.Service, version: int) -> None:

@@ -18,7 +18,7 @@ def check_name_free(snapshot: Snapshot, name: str, *, own: Service) -> None:
     differ only in case, because older versions allowed them."""
     if own.id:
         return
-    for service in snapshot.services.named_in_any_case(name):
+    for service in snapshot.services.named_ignoring_case(name):
         if service.spec.name == name:
             raise AlreadyExists(f'service "{name}" exists already; choose another name, or update it')
         raise AlreadyExists(
@@ -27,7 +27,7 @@ def check_name_free(snapshot: Snapshot, name: str, *, own: Service) -> None:
         )
 
 
-def check_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> None:
+def check_new_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> None:
     """Raises NotFound if a new dependency does not exist, and InvalidArgument if it would close a dependency cycle.
 
     `known` is the stored spec. Its dependencies are not checked again, because those services may have been removed since."""

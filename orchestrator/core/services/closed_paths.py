@@ -12,7 +12,7 @@ from swarm.specs.https.guards import RouteTable, prefix_of
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import Service, ServiceSpec
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, merge_changes
 
 
@@ -26,13 +26,13 @@ def close_protected_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
     others = [each for each in snapshot.services.routed() if each.id != removed.id]
     left = [route for each in others for route in each.spec.routes]
     closed = closing(RouteTable([*left, *removed.spec.routes]), left)
-    stack = stack_named(snapshot, removed.spec.labels.get(STACK_LABEL, ""))
+    stack = stored_stack_or_empty(snapshot, removed.spec.labels.get(STACK_LABEL, ""))
     is_preview = stack.HasField("copy") or stack.HasField("expires_at")
     parents, changes = Parents([each.spec for each in others]), list[Change]()
     for service in others:
         may_hold = not is_preview or service.spec.labels.get(STACK_LABEL) == stack.spec.name
         added = [route for route in closed if may_hold and parents.holder(route) == service.spec.name]
-        changes += _change_routes(service, [*_routes_to_keep(service.spec, parents), *added])
+        changes += _changes_to_set_routes(service, [*_routes_to_keep(service.spec, parents), *added])
     return changes
 
 
@@ -52,7 +52,7 @@ def drop_closed_routes_replaced_by(snapshot: Snapshot, spec: ServiceSpec) -> lis
     for service in snapshot.services.with_domains(route.domain for route in spec.routes):
         if service.spec.name != spec.name:
             routes = service.spec.routes
-            changes += _change_routes(
+            changes += _changes_to_set_routes(
                 service, [each for each in routes if not (is_closed(each) and prefix_of(each) in named)]
             )
     return changes
@@ -69,7 +69,7 @@ def drop_orphaned_closed_routes(snapshot: Snapshot, changes: list[Change]) -> li
     return merge_changes(
         [
             *changes,
-            *(one for each in routed for one in _change_routes(each, _routes_to_keep(each.spec, parents))),
+            *(one for each in routed for one in _changes_to_set_routes(each, _routes_to_keep(each.spec, parents))),
         ]
     )
 
@@ -79,7 +79,7 @@ def _routes_to_keep(spec: ServiceSpec, parents: Parents) -> Iterable[Route]:
     return (route for route in spec.routes if not is_closed(route) or parents.holder(route))
 
 
-def _change_routes(service: Service, routes: Iterable[Route]) -> Sequence[Change]:
+def _changes_to_set_routes(service: Service, routes: Iterable[Route]) -> Sequence[Change]:
     if (routes := list(routes)) == list(service.spec.routes):
         return ()
     changed = copy_of(service)

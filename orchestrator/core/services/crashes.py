@@ -45,7 +45,7 @@ class CrashLoop(NamedTuple):
 
 def find_crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> CrashLoop | None:
     """The crash loop of the first slot that has one, or None. `now` is the wall-clock time."""
-    for slot in _slots_with_exits(tasks):
+    for slot in _slots_with_exits_or_failures(tasks):
         for task in filter(is_wanted, slot):
             if _has_loop_by_failure_count(service, task, slot, now) or _has_loop_by_history(task, slot, now):
                 if (failed := newest_failed_task(slot)) is not None:
@@ -61,7 +61,7 @@ def crash_loop_began_at(service: types.Service, tasks: Sequence[types.Task], now
 
 def crashes_of_each_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> list[Slot]:
     """For each slot in a crash loop, the tasks that have exited since it last recovered, the oldest first."""
-    looping = (slot for slot in _slots_with_exits(tasks) if find_crash_loop(service, slot, now))
+    looping = (slot for slot in _slots_with_exits_or_failures(tasks) if find_crash_loop(service, slot, now))
     return list(filter(None, map(_last_series_of_crashes, looping)))
 
 
@@ -76,7 +76,7 @@ def last_task_of_crash_loop(snapshot: Snapshot, service: types.Service, now: flo
     return loop.task if loop and has_crashed(loop.task) else None
 
 
-def has_task_without_recent_exits(tasks: Sequence[types.Task], now: float) -> bool:
+def has_running_slot_without_recent_exits(tasks: Sequence[types.Task], now: float) -> bool:
     """Whether a task runs in a slot in which no task has exited within the last `CRASH_WINDOW` seconds."""
     exited = set[SlotKey]()
     for task in tasks:
@@ -98,7 +98,7 @@ def crashes_after_long_runs(service: types.Service, tasks: Sequence[types.Task],
         if has_crashed(task) and task.revision_id == service.revision_id and _exited_at(task) > now - RESTART_WINDOW
     ]
     late = sorted((task for task in crashed if running_seconds(task) >= STABLE_AFTER), key=_exited_at)
-    if len(late) < CRASHES or any(map(_are_crashes_a_loop, _slots_with_exits(crashed))):
+    if len(late) < CRASHES or any(map(_are_crashes_a_loop, _slots_with_exits_or_failures(crashed))):
         return []
     may_become_loop = _exited_at(late[0]) > now - (CRASHES - 1) * SHORT_RUN
     return [] if may_become_loop else late
@@ -109,7 +109,7 @@ def newest_failed_task(tasks: Sequence[types.Task]) -> types.Task | None:
     return max(failed, key=lambda task: task.meta.created_index, default=None)
 
 
-def _slots_with_exits(tasks: Sequence[types.Task]) -> list[Slot]:
+def _slots_with_exits_or_failures(tasks: Sequence[types.Task]) -> list[Slot]:
     slots: dict[SlotKey, list[types.Task]] = {
         slot_key(task): [] for task in tasks if task.consecutive_failures or exited_by_itself(task)
     }

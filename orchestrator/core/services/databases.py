@@ -32,7 +32,7 @@ def may_convert_data(snapshot: Snapshot, service: types.Service) -> bool:
     return has_data(snapshot, service) and not role_of(snapshot, service).is_application
 
 
-def removed_databases(snapshot: Snapshot, stack: str) -> list[types.ServiceSpec]:
+def removed_database_specs(snapshot: Snapshot, stack: str) -> list[types.ServiceSpec]:
     """The specs of the databases that deployments have removed from the stack, the last one first."""
     return [spec for release in reversed(snapshot.releases.of_stack(stack)) for spec in release.opened]
 
@@ -41,7 +41,7 @@ def spec_before_rename(snapshot: Snapshot, spec: types.ServiceSpec) -> types.Ser
     """The spec of the last removed database of the stack that had the same data as `spec`, or None.
 
     A service that is renamed in its Compose file is removed and created again, so this is its spec under the old name."""
-    removed = removed_databases(snapshot, spec.labels.get(STACK_LABEL, ""))
+    removed = removed_database_specs(snapshot, spec.labels.get(STACK_LABEL, ""))
     return next((each for each in removed if common_data(each, spec)), None)
 
 
@@ -140,7 +140,7 @@ def was_ready_and_may_have_written(task: types.Task, spec: types.ServiceSpec) ->
     return task.status.HasField("running_since") and (is_checked or has_lasted)
 
 
-def may_current_revision_have_written(snapshot: Snapshot, service: types.Service) -> bool:
+def may_current_revision_be_last_writer(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the current revision may have been the last to write to the service's data."""
     opened = last_writing_revision(snapshot, service)
     return opened is not None and opened.id == service.revision_id
@@ -169,7 +169,7 @@ def rollback_endangers_data(snapshot: Snapshot, service: types.Service, earlier:
     return (
         runs_other_version_on_same_data(service.spec, earlier)
         and may_convert_data(snapshot, service)
-        and may_current_revision_have_written(snapshot, service)
+        and may_current_revision_be_last_writer(snapshot, service)
         and not has_only_added_files_since(snapshot, service, earlier)
     )
 

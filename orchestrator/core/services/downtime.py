@@ -9,8 +9,12 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.pods import main_service_of, sidecars_of
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.queries.task_networks import is_ingress
-from orchestrator.core.services.revisions import differs_only_in_constraints, may_stay_on_node, requires_new_tasks
+from orchestrator.core.queries.task_networks import is_ingress_port
+from orchestrator.core.services.revisions import (
+    constraints_let_task_stay_on_node,
+    differs_only_in_constraints,
+    requires_new_tasks,
+)
 from orchestrator.core.services.update_defaults import (
     client_ports_of_service,
     effective_parallelism,
@@ -42,7 +46,7 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
         return []
     service = types.Service(id=stored.id, spec=spec, earlier_role=stored.earlier_role)
     ports = client_ports_of_service(snapshot, service)
-    if not (spec.routes or spec.ports or ports) or not _stops_all_tasks_unexpectedly(snapshot, service):
+    if not (spec.routes or spec.ports or ports) or not _stops_all_tasks_without_user_choice(snapshot, service):
         return []
     path = path_with_inherited_data(snapshot, service)
     otherwise = f"it has data in an anonymous volume at {path}" if path else "its old task stops first"
@@ -59,7 +63,7 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
         or has_separately_updated_sidecar(snapshot, service)
     ):
         return [warning]  # start-first would do harm, or would not help
-    if not all(map(is_ingress, spec.ports)):
+    if not all(map(is_ingress_port, spec.ports)):
         return [f"{warning}\n  To avoid that, publish its ports with `mode: ingress`."]
     line = _KEYS if STACK_LABEL in spec.labels else _FLAGS
     return [f"{warning}\n  If two of its tasks may run at once, this avoids it:\n    {line}"]
@@ -72,11 +76,11 @@ def _replaces_serving_task(snapshot: Snapshot, service: types.Service, spec: typ
         return False
     return not (
         differs_only_in_constraints(new, running)
-        and may_stay_on_node(snapshot.nodes.get(task.node_id), task, spec.task)
+        and constraints_let_task_stay_on_node(snapshot.nodes.get(task.node_id), task, spec.task)
     )
 
 
-def _stops_all_tasks_unexpectedly(snapshot: Snapshot, service: types.Service) -> bool:
+def _stops_all_tasks_without_user_choice(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether an update stops all tasks of the service at once, although the user has not chosen stop-first.
 
     False for a member of a cluster with `swarm.quorum`, because the other members keep serving."""

@@ -41,7 +41,7 @@ def apply_failure_action(
             if previous is not None and rollback_endangers_data(snapshot, service, previous.spec):
                 service = copy_of(service)
                 service.previous_revision_id = ""  # so `deploy || service rollback` does not do it either
-    if previous and snapshot.releases.irreversible_between(previous, snapshot.revisions[service.revision_id]):
+    if previous and snapshot.releases.irreversible_release_between(previous, snapshot.revisions[service.revision_id]):
         service = copy_of(service)
         service.previous_revision_id = ""  # so no client advises a rollback
     return with_update_paused(snapshot, service, reason, now)
@@ -102,7 +102,7 @@ def rollback_target(snapshot: Snapshot, service: types.Service) -> types.Service
     return opened if is_between and not has_only_added_files_since(snapshot, service, previous.spec) else previous
 
 
-def _insists_on_rollback(snapshot: Snapshot, service: types.Service) -> bool:
+def _is_rollback_chosen_for_undeclared_data(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the user has set `failure_action: rollback` for a service with data that may or may not be a database."""
     is_written = service.spec.update.failure_action == types.FAILURE_ACTION_ROLLBACK
     return is_written and role_of(snapshot, service).is_undeclared
@@ -122,9 +122,11 @@ def _with_rollback_started(
         raise FailedPrecondition("no earlier revision has run successfully")
     if gone := snapshot.describe_missing_object(previous.spec.task):
         raise FailedPrecondition(f"{gone} of the previous version was removed")
-    if rollback_endangers_data(snapshot, service, previous.spec) and not _insists_on_rollback(snapshot, service):
+    if rollback_endangers_data(snapshot, service, previous.spec) and not _is_rollback_chosen_for_undeclared_data(
+        snapshot, service
+    ):
         raise FailedPrecondition("the new version may have converted its data")
-    if one_way := snapshot.releases.irreversible_between(previous, snapshot.revisions[service.revision_id]):
+    if one_way := snapshot.releases.irreversible_release_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(f"release {one_way.number} is one-way: earlier versions fail on its data")
     restored, problem = spec_after_rollback(snapshot, service, previous)
     failed = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)

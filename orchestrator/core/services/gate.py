@@ -27,9 +27,9 @@ from orchestrator.core.services.inherited_files import old_image_files_warnings
 from orchestrator.core.services.isolation import (
     check_clone_isolation,
     remove_domains_from_clones,
-    save_routes_in_clones,
+    save_removed_routes_in_clones,
 )
-from orchestrator.core.services.placement_warnings import unmet_constraint_warnings
+from orchestrator.core.services.placement_warnings import unmet_global_constraint_warnings
 from orchestrator.core.services.quotas import check_quotas
 from orchestrator.core.services.routes import check_routes
 from orchestrator.core.services.sole_writers import (
@@ -45,7 +45,7 @@ from orchestrator.core.teams.admission import check_changes
 from orchestrator.core.volumes.mount_changes import check_mount_options_match_volume
 from orchestrator.core.volumes.single_writers import (
     check_no_second_writer,
-    check_volumes_not_taken_over,
+    check_rollback_adds_no_second_writer,
     new_second_writer_warnings,
 )
 from orchestrator.core.volumes.slot_declarations import declare_slot_volumes
@@ -84,12 +84,14 @@ _CHECKS: Sequence[Callable[[Snapshot, ProposedServiceChange], None]] = (
     lambda snapshot, it: check_routes(snapshot, it.new.spec, it.old.spec),
     lambda snapshot, it: check_no_second_writer(snapshot, it.new.spec),
     lambda snapshot, it: check_singleton_has_no_canary(it.new),
-    lambda snapshot, it: check_volumes_not_taken_over(snapshot, it.old, it.new.spec) if it.is_rollback else None,
+    lambda snapshot, it: (
+        check_rollback_adds_no_second_writer(snapshot, it.old, it.new.spec) if it.is_rollback else None
+    ),
     lambda snapshot, it: (
         None if it.is_rollback else check_mount_options_match_volume(snapshot, it.new.spec, it.old.spec)
     ),
     lambda snapshot, it: check_virtual_ips(snapshot, it.new.spec),
-    lambda snapshot, it: checks.check_dependencies(snapshot, it.new.spec, known=it.old.spec),
+    lambda snapshot, it: checks.check_new_dependencies(snapshot, it.new.spec, known=it.old.spec),
 )
 
 
@@ -108,7 +110,7 @@ def check_and_plan_service_change(snapshot: Snapshot, proposal: ProposedServiceC
     if new != old:
         changes.append(Update(new) if old.id else Create(new))
     if old.spec.routes and not new.spec.routes:
-        changes += save_routes_in_clones(snapshot, old.spec)
+        changes += save_removed_routes_in_clones(snapshot, old.spec)
     volumes = () if proposal.is_rollback else declare_slot_volumes(snapshot, new)
     return AdmittedChanges([*yielded, *changes, *volumes], list(_warnings_for_change(snapshot, proposal, changes)))
 
@@ -150,7 +152,7 @@ def _warnings_for_change(
     if proposal.is_rollback and rollback_endangers_data(snapshot, old, new.spec):
         yield downgrade_warning(new.spec)
     if new.revision_id != old.revision_id:
-        yield from unmet_constraint_warnings(snapshot, old, new)
+        yield from unmet_global_constraint_warnings(snapshot, old, new)
     if proposal.is_rollback or new.revision_id == old.revision_id:
         return
     if old.canary.tasks and new.revision_id != old.canary.revision_id:

@@ -11,7 +11,7 @@ from swarm.specs.https.routes import without_routes
 from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.core.queries.clones import find_owning_clone, stack_named
+from orchestrator.core.queries.clones import find_owning_clone, stored_stack_or_empty
 from orchestrator.core.store import Change, Kind, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.stacks.isolation import Confinement, leaves_node
@@ -38,7 +38,7 @@ def remove_domains_from_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Ch
     return changes
 
 
-def save_routes_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
+def save_removed_routes_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     """Saves a service's routes in each clone of its stack. Call this with the old spec when the service loses all its routes.
 
     The clones still have the service's data, so their routes must keep its `basic-auth`, `allow` and `login`."""
@@ -66,7 +66,9 @@ def check_clone_isolation(before: Snapshot, changes: Collection[Change]) -> None
             or _specs_to_check(after, kind, new) == _specs_to_check(before, kind, old)
         ):
             continue
-        stack = find_owning_clone(after, new.spec.name) or stack_named(after, new.spec.labels.get(STACK_LABEL, ""))
+        stack = find_owning_clone(after, new.spec.name) or stored_stack_or_empty(
+            after, new.spec.labels.get(STACK_LABEL, "")
+        )
         if not stack.HasField("copy"):
             continue
         lost = [

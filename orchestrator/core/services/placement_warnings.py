@@ -7,13 +7,13 @@ from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.scheduling.modes import is_job, mode_name
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Service
 
-from orchestrator.core.queries.team_rules import constraints_of
+from orchestrator.core.queries.team_rules import service_and_team_constraints
 from orchestrator.core.store import Snapshot
 
 
-def unmet_constraint_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+def unmet_global_constraint_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
     """Warns if no node meets the constraints of a global service. `old` is empty for a new service."""
-    texts = constraints_of(snapshot, new.spec)
+    texts = service_and_team_constraints(snapshot, new.spec)
     if not mode_name(new.spec).startswith("global") or not texts or UNFINISHED_DEPLOY in texts:
         return
     constraints = [parse_constraint(text) for text in texts]

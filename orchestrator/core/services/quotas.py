@@ -74,7 +74,7 @@ def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
             total.update(growth)
             found = (
                 *_obstacles_for_missing_resource_limits(team.spec, new, growth),
-                *_obstacles_for_pids_and_log_limits(after, team.spec, old or Service(), new),
+                *_obstacles_for_excessive_pids_or_logs(after, team.spec, old or Service(), new),
             )
             problems += (describe_with_advice(team.spec, each) for each in found)
     for (team_id, use), growth in growths.items():
@@ -115,7 +115,7 @@ def predict_quota_obstacles(
         growth.subtract(_usage_of_service(snapshot, old) if old else ())
         total.update(growth)
         yield from _obstacles_for_missing_resource_limits(team, new, growth)
-        yield from _obstacles_for_pids_and_log_limits(snapshot, team, old or Service(), new)
+        yield from _obstacles_for_excessive_pids_or_logs(snapshot, team, old or Service(), new)
     yield from _obstacles_for_exceeded_quotas(snapshot, team, use, total, unstored=total)
 
 
@@ -168,7 +168,7 @@ def _obstacles_for_missing_resource_limits(
             )
 
 
-def _obstacles_for_pids_and_log_limits(
+def _obstacles_for_excessive_pids_or_logs(
     snapshot: Snapshot, team: TeamSpec, old: Service, new: Service
 ) -> Iterator[Obstacle]:
     limits, had = limits_of(snapshot.cluster, team), _requested_pids_and_log_limits(old.spec)

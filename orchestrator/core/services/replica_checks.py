@@ -45,7 +45,7 @@ def check_canary_volumes(snapshot: Snapshot, service: Service) -> None:
         )
 
 
-def snapshot_with_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Snapshot:
+def snapshot_for_replica_volume_check(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Snapshot:
     """A snapshot for `check_replica_volumes` in which the services have these specs.
 
     Their domains become placeholders and their ingress ports are cleared, because other services may still have them, and

@@ -78,7 +78,7 @@ def roll_back_service(
     )
     if previous is None:
         raise FailedPrecondition(_why_no_previous_revision(snapshot, service))
-    _check_not_one_way(snapshot, service, previous)
+    _check_no_one_way_release_since(snapshot, service, previous)
     return _roll_back_to_revision(snapshot, service, previous, now, ids=ids)
 
 
@@ -108,10 +108,10 @@ def restore_previous_spec(
     if has_same_tasks:
         update = update_service(snapshot, service, restored, service.meta.version, ids=ids, is_rollback=True)
     else:
-        _check_not_one_way(snapshot, service, target)
+        _check_no_one_way_release_since(snapshot, service, target)
         changed, revisions = undo_service_change(snapshot, service, restored, UndoReason(), now, ids=ids, target=target)
         keep_count(service, changed)
-        update = _admit_rollback(snapshot, service, changed, revisions)
+        update = _check_and_plan_rollback(snapshot, service, changed, revisions)
     return scale_sidecars(snapshot, service, restored, update)
 
 
@@ -148,7 +148,7 @@ def undo_failed_command(
             if own.is_undone(snapshot)
             else without_rollback(f"your last change of service {name} is no longer in effect")
         )
-    _check_not_one_way(snapshot, service, served)
+    _check_no_one_way_release_since(snapshot, service, served)
     undone = _roll_back_to_revision(snapshot, service, served, now, ids=ids, kept=kept)
     notes = [f"service {name} keeps the changes of other commands"] if spec != restored else []
     return AdmittedChanges(undone.changes, [*undone.warnings, *notes])
@@ -176,11 +176,13 @@ def _why_nothing_to_undo(snapshot: Snapshot, own: TrackedChange, failed: types_p
     return f"{change} was rolled back already" if own.later and own.is_undone(snapshot) else ""
 
 
-def _check_not_one_way(snapshot: Snapshot, service: types_pb2.Service, previous: types_pb2.ServiceRevision) -> None:
+def _check_no_one_way_release_since(
+    snapshot: Snapshot, service: types_pb2.Service, previous: types_pb2.ServiceRevision
+) -> None:
     """Raises FailedPrecondition if a deployment since `previous` was approved as *one-way*.
 
     That approval means that older versions are known to fail on the data that the deployment leaves."""
-    if one_way := snapshot.releases.irreversible_between(previous, snapshot.revisions[service.revision_id]):
+    if one_way := snapshot.releases.irreversible_release_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(
             f'service "{service.spec.name}" is not rolled back, because release {one_way.number} was approved as one-way: '
             "earlier versions fail on its data; deploy a fix, or return to the volume snapshots as `swarmctl status` says; "
@@ -204,21 +206,21 @@ def _roll_back_to_revision(
     changed.ClearField("canary")
     which = "its previous version" if target.id == service.previous_revision_id else f"revision {target.number}"
     _check_spec_can_be_restored(snapshot, service, changed.spec, which, problem)
-    return _admit_rollback(snapshot, service, changed, revisions)
+    return _check_and_plan_rollback(snapshot, service, changed, revisions)
 
 
-def _admit_rollback(
+def _check_and_plan_rollback(
     snapshot: Snapshot, service: types_pb2.Service, changed: types_pb2.Service, revisions: Sequence[Change]
 ) -> AdmittedChanges:
     admitted = check_and_plan_service_change(
         snapshot, ProposedServiceChange(service, changed, revisions, is_rollback=True)
     )
     return AdmittedChanges(
-        admitted.changes, [*admitted.warnings, *_undone_rotation_warnings(snapshot, service.spec, changed.spec)]
+        admitted.changes, [*admitted.warnings, *_undone_secret_rotation_warnings(snapshot, service.spec, changed.spec)]
     )
 
 
-def _undone_rotation_warnings(
+def _undone_secret_rotation_warnings(
     snapshot: Snapshot, now: types_pb2.ServiceSpec, restored: types_pb2.ServiceSpec
 ) -> Iterator[str]:
     """Yields a warning for each secret whose rotation the rollback undoes."""

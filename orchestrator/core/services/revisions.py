@@ -14,7 +14,7 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.volumes import without_new_declarations
 from swarm.v1.types_pb2 import Node, Service, ServiceRevision, ServiceSpec, Task, TaskSpec
 
-from orchestrator.core.queries.renamed_hosts import meets_constraint_for_task
+from orchestrator.core.queries.renamed_hosts import meets_constraint_now_or_before_rename
 from orchestrator.core.store import Snapshot
 
 KEPT_REVISIONS = 10  # newest revisions of each service, for `service history` and `service rollback --to`
@@ -55,10 +55,10 @@ def differs_only_in_constraints(new: ServiceRevision, old: ServiceRevision) -> b
     return not requires_new_tasks(new, same)
 
 
-def may_stay_on_node(node: Node | None, task: Task, spec: TaskSpec) -> bool:
+def constraints_let_task_stay_on_node(node: Node | None, task: Task, spec: TaskSpec) -> bool:
     """Whether the constraints of `spec` let the task stay on its node."""
     return node is not None and all(
-        meets_constraint_for_task(node, task, parse_constraint(text)) for text in spec.placement.constraints
+        meets_constraint_now_or_before_rename(node, task, parse_constraint(text)) for text in spec.placement.constraints
     )
 
 

@@ -77,7 +77,7 @@ def spec_after_full_rollback(snapshot: Snapshot, service: Service, before: Servi
     ) if restored.routes else ""
 
 
-def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.ValueType:
+def update_order_during_stack_rollback(snapshot: Snapshot, service: Service) -> UpdateOrder.ValueType:
     """The service's own update order (start-first or stop-first) while its whole stack rolls back. Otherwise UNSPECIFIED.
 
     The service itself may be healthy, so it must not go down just because another service of the stack has failed."""

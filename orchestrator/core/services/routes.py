@@ -50,7 +50,7 @@ def check_route_secrets(
             check_contents(users, {secret.spec.name: secret.spec})
 
 
-def remove_routes_from_stack_siblings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
+def plan_route_removal_from_stack_siblings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
     """The changes that remove the routes of `spec` from the other services of its stack. Commit them together with `spec`."""
     stack, wanted = spec.labels.get(STACK_LABEL), set(map(prefix_of, spec.routes))
     changes: list[Change] = []

@@ -21,7 +21,7 @@ def site_watch_of(service: Service) -> SiteWatch | None:
     return service.site_watch if service.site_watch.revision_id == service.revision_id else None
 
 
-def site_watch_ends_at(service: Service) -> float:
+def unextended_site_watch_ends_at(service: Service) -> float:
     """The wall-clock time at which the site watch normally ends: one monitor period after the last old task stopped.
 
     Infinite while old tasks run. The result does not include MAX_EXTENSION, which callers add if requests fail."""

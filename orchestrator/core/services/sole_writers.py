@@ -24,8 +24,8 @@ from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.volumes.directories import directories_pinning_task
 from orchestrator.core.volumes.shared_storage import (
     has_several_allowed_nodes,
-    mounts_of_shared_storage,
     nodes_meeting_constraints,
+    writable_mounts_of_shared_storage,
 )
 from orchestrator.core.volumes.slot_data import placeholder_task
 from orchestrator.core.volumes.slots import local_volume_names
@@ -42,7 +42,7 @@ def is_sole_writer(snapshot: Snapshot, service: Service) -> bool:
     main = pod[0].spec
     if mode_name(main).startswith("global") or main.task.HasField("one_off"):
         return False
-    if not any(_must_be_only_writer(snapshot, each, most_replicas(main)) for each in pod):
+    if not any(_has_shared_storage_for_one_writer(snapshot, each, most_replicas(main)) for each in pod):
         return False
     return not any(name for each in pod for name in local_volume_names(snapshot, each.spec.task, with_fresh=False))
 
@@ -110,7 +110,11 @@ def _shared_volume_of_single_replica(snapshot: Snapshot, service: Service) -> st
     """A shared volume that the service's only replica writes to. Empty if there is none."""
     spec = service.spec
     is_single = mode_name(spec) == "replicated" and most_replicas(spec) <= 1 and not spec.task.HasField("one_off")
-    return min((each.source for each in mounts_of_shared_storage(snapshot, spec.task)), default="") if is_single else ""
+    return (
+        min((each.source for each in writable_mounts_of_shared_storage(snapshot, spec.task)), default="")
+        if is_single
+        else ""
+    )
 
 
 def _main_service_and_sidecars(snapshot: Snapshot, service: Service) -> Sequence[Service]:
@@ -133,8 +137,8 @@ def _may_run_on_excluded_node(snapshot: Snapshot, service: Service) -> bool:
     return not used <= {node.id for node in nodes_meeting_constraints(snapshot, main.id, main.spec.task)}
 
 
-def _must_be_only_writer(snapshot: Snapshot, service: Service, replicas: int) -> bool:
-    volumes = list(mounts_of_shared_storage(snapshot, service.spec.task))
+def _has_shared_storage_for_one_writer(snapshot: Snapshot, service: Service, replicas: int) -> bool:
+    volumes = list(writable_mounts_of_shared_storage(snapshot, service.spec.task))
     if any(
         is_single_writer(each.volume.spec, stored_volume_or_placeholder(snapshot, each.source).spec) for each in volumes
     ):
@@ -153,7 +157,9 @@ def _may_write_to_file_server(snapshot: Snapshot, service: Service) -> bool:
     binds = (each for each in service.spec.task.container.mounts if each.type == MOUNT_TYPE_BIND)
     if not any(not each.read_only and may_hold_data(each) for each in binds):
         return False
-    return _has_network_directory(snapshot, service) or not any(map(has_run, snapshot.tasks.of_service(service.id)))
+    return _has_writable_mount_on_file_server(snapshot, service) or not any(
+        map(has_run, snapshot.tasks.of_service(service.id))
+    )
 
 
 def _is_single_replica_pinned_by_directory(snapshot: Snapshot, service: Service) -> bool:
@@ -163,7 +169,7 @@ def _is_single_replica_pinned_by_directory(snapshot: Snapshot, service: Service)
     )
 
 
-def _has_network_directory(snapshot: Snapshot, service: Service) -> bool:
+def _has_writable_mount_on_file_server(snapshot: Snapshot, service: Service) -> bool:
     return any(
         in_slot(mount.source, task.service_name, task.slot) in task.status.network_directories
         for task in snapshot.tasks.of_service(service.id)

@@ -71,7 +71,7 @@ def undo_service_change(
         created.append(Create(revision))
         return revision
 
-    back = _revision_with_same_tasks(snapshot, service, safe, target) or new_revision(safe)
+    back = _revision_with_same_task_spec(snapshot, service, safe, target) or new_revision(safe)
     changed.spec.CopyFrom(spec)
     changed.served_revisions[:] = successful_revision_numbers_including(snapshot, service, served.id if served else "")
     changed.rolled_back_revisions[:] = _revision_numbers_to_skip(snapshot, changed, back)
@@ -110,7 +110,7 @@ def default_rollback_revision(snapshot: Snapshot, service: Service) -> ServiceRe
     )
 
 
-def _revision_with_same_tasks(
+def _revision_with_same_task_spec(
     snapshot: Snapshot, service: Service, spec: ServiceSpec, target: ServiceRevision | None
 ) -> ServiceRevision | None:
     """A stored revision with the same task spec, or None. Reusing it lets its tasks stay if they still run."""

@@ -22,7 +22,7 @@ from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.queries.pods import main_service_of, sidecars_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.roles import always_stops_first
-from orchestrator.core.queries.task_networks import is_ingress
+from orchestrator.core.queries.task_networks import is_ingress_port
 from orchestrator.core.services.clients import clients_using_ports
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
@@ -48,7 +48,7 @@ def gets_default_order_and_failure_action(snapshot: Snapshot, spec: types.Servic
     return has_safe_updates(snapshot, spec) and not _may_be_used_as_job(snapshot, spec)
 
 
-def _has_no_stack_or_route(spec: types.ServiceSpec) -> bool:
+def _has_neither_stack_nor_route(spec: types.ServiceSpec) -> bool:
     return not spec.routes and STACK_LABEL not in spec.labels
 
 
@@ -57,7 +57,7 @@ def _may_be_used_as_job(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
     Such a service is not rolled back by default, because that would run its previous command again."""
     may_finish = spec.task.restart.condition in (types.RESTART_CONDITION_NONE, types.RESTART_CONDITION_ON_FAILURE)
-    if not may_finish or not _has_no_stack_or_route(spec) or spec.ports:
+    if not may_finish or not _has_neither_stack_nor_route(spec) or spec.ports:
         return False
     stored = snapshot.services.by_name(spec.name)
     return stored is None or not any(task.status.open_ports for task in snapshot.tasks.of_service(stored.id))
@@ -85,7 +85,7 @@ def default_update_order(snapshot: Snapshot, service: types.Service) -> types.Up
         return spec.update.order  # the user knows whether two tasks may run at once, also in a rollback
     if not why_tasks_cannot_overlap(snapshot, service) and _serves_requests(snapshot, service):
         return types.UPDATE_ORDER_START_FIRST
-    return types.UPDATE_ORDER_UNSPECIFIED if _has_no_stack_or_route(spec) else types.UPDATE_ORDER_STOP_FIRST
+    return types.UPDATE_ORDER_UNSPECIFIED if _has_neither_stack_nor_route(spec) else types.UPDATE_ORDER_STOP_FIRST
 
 
 def effective_update_config(snapshot: Snapshot, service: types.Service) -> types.UpdateConfig:
@@ -176,7 +176,7 @@ def _reasons_against_overlap(snapshot: Snapshot, service: types.Service) -> Iter
         )
     if has_separately_updated_sidecar(snapshot, service):
         yield "another service shares its network namespace"
-    if not all(map(is_ingress, spec.ports)):
+    if not all(map(is_ingress_port, spec.ports)):
         yield "it uses a host port"
     if found := DATABASE_PORTS & {
         *client_ports_of_service(snapshot, service),

@@ -78,7 +78,7 @@ class DataSettings:
             new.upgrade.CopyFrom(_plan_data_upgrade(snapshot, service, new, attempts))
         elif self._has_data and _gets_volume_snapshot_of_release(snapshot, service, new, attempts):
             # A volume snapshot is named after its time. No database's snapshot has this one.
-            new.snapshot_at.seconds = _released_at(snapshot, service, new) - 1
+            new.snapshot_at.seconds = _release_or_revision_created_at(snapshot, service, new) - 1
         if role.is_application:
             return
         new.upgrade.is_undeclared = role.is_undeclared
@@ -154,7 +154,7 @@ def _gets_volume_snapshot_of_release(
     )
 
 
-def _released_at(snapshot: Snapshot, service: types.Service, new: types.Task) -> int:
+def _release_or_revision_created_at(snapshot: Snapshot, service: types.Service, new: types.Task) -> int:
     """When the release or update of the new task was created.
 
     All its tasks get the same second, so that a volume which they share gets one snapshot."""

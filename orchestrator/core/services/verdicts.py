@@ -31,13 +31,13 @@ from orchestrator.core.queries.servers import is_server
 from orchestrator.core.queries.update_status import is_paused, is_rollback
 from orchestrator.core.services.databases import (
     may_convert_data,
-    may_current_revision_have_written,
+    may_current_revision_be_last_writer,
     may_have_changed_data,
 )
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.services.update_defaults import active_update_config, monitor_period
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.states import has_run, is_ended, is_serving, is_unready, is_wanted
+from orchestrator.core.store.states import has_lost_readiness, has_run, is_ended, is_serving, is_wanted
 from orchestrator.core.store.task_table import slot_key
 
 MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot exit in a row, which takes at least 7 s
@@ -53,18 +53,20 @@ def task_failing_update(service: types.Service, slot: Sequence[types.Task], now:
     for task in reversed(slot):
         if task.revision_id != service.revision_id or seconds_of(task.meta.created_at) < began:
             continue
-        if task.verdict.failure or (is_unready(task) and readiness_deadline(service, task) <= now):
+        if task.verdict.failure or (has_lost_readiness(task) and readiness_deadline(service, task) <= now):
             return task
         if has_no_start_timeout(task) and task.status.state == types.TASK_STATE_STARTING and task.status.error:
             return task  # it is overdue, but its node does not stop a database
         is_early = exited_by_itself(task) and running_seconds(task) <= monitor
-        counts = (is_early and not _was_meant_to_exit(service, task, slot)) or _has_crashed_in_update(service, task)
+        counts = (is_early and not _has_completed_as_intended(service, task, slot)) or _is_crash_that_fails_update(
+            service, task
+        )
         if counts and not is_retried_after_transient_failure(service, task, slot):
             return task
     return None
 
 
-def _has_crashed_in_update(service: types.Service, task: types.Task) -> bool:
+def _is_crash_that_fails_update(service: types.Service, task: types.Task) -> bool:
     return has_crashed(task) and not task.canary and not is_rollback(service)
 
 
@@ -83,12 +85,12 @@ def describe_crash_after_update(snapshot: Snapshot, service: types.Service, befo
         for slot in slots
         for task in slot
         if task.revision_id == service.revision_id and seconds_of(task.meta.created_at) >= began
-        if _has_crashed_in_update(service, task) and not is_retried_after_transient_failure(service, task, slot)
+        if _is_crash_that_fails_update(service, task) and not is_retried_after_transient_failure(service, task, slot)
     }
     return why_update_failed(service, list(crashed.values()), sum(any(map(is_wanted, slot)) for slot in slots))
 
 
-def _was_meant_to_exit(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
+def _has_completed_as_intended(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
     always = (types.RESTART_CONDITION_UNSPECIFIED, types.RESTART_CONDITION_ANY)
     may_end = service.spec.task.restart.condition not in always and not is_server(service, slot)
     return may_end and task.status.state == types.TASK_STATE_COMPLETE
@@ -119,7 +121,7 @@ def why_update_failed(service: types.Service, failed: Sequence[types.Task], slot
     if is_tolerated or config.failure_action == types.FAILURE_ACTION_CONTINUE:
         return ""
     task = failed[0]
-    why = task.verdict.failure or task.status.error or (task.status.message if is_unready(task) else "")
+    why = task.verdict.failure or task.status.error or (task.status.message if has_lost_readiness(task) else "")
     why = why or f"it ended with exit code {task.status.container.exit_code}"
     count = f"{len(failed)} tasks failed, including " if len(failed) > 1 else ""
     return f"{count}{_task_name_of(task)}: {why}"
@@ -248,7 +250,7 @@ def _should_rollback_return_to_current_revision(snapshot: Snapshot, service: typ
     It should if the revision has run successfully, or if it may have converted the service's data."""
     if (
         may_convert_data(snapshot, service)
-        and may_current_revision_have_written(snapshot, service)
+        and may_current_revision_be_last_writer(snapshot, service)
         and not _have_current_tasks_only_added_files(snapshot, service)
     ):
         return True  # so that no earlier version gets its data by accident

@@ -52,14 +52,14 @@ class AuditLog:
         self._newest = 0
         self._lock = threading.Lock()
         for data in records:
-            self._store_record(AuditRecord.FromString(data))
+            self._store_record_and_trim_group(AuditRecord.FromString(data))
 
     def add(self, records: Iterable[AuditRecord]) -> None:
         for record in records:
             record.number = self._newest + 1
-            self._store_record(record)
+            self._store_record_and_trim_group(record)
 
-    def _store_record(self, record: AuditRecord) -> None:
+    def _store_record_and_trim_group(self, record: AuditRecord) -> None:
         """Adds a record to its group, and drops the group's oldest records while the group exceeds its size limit.
 
         Each type of record is a group, but records from nodes and refusals of anonymous callers have their own (`share_of`).
@@ -89,7 +89,7 @@ class AuditLog:
 def audit_records_of(changes: Sequence[ObjectChange], entry: Command) -> Iterator[AuditRecord]:
     """Yields a record for each object that a user changed in a log entry. A record names the changed fields, never their
     values."""
-    described = (_describe_change(change, entry.schema) for change in changes if is_audited_kind(change.kind))
+    described = (_audit_fields_of_change(change, entry.schema) for change in changes if is_audited_kind(change.kind))
     for action, target, detail in dict.fromkeys(filter(None, described)):  # a secret is removed with all its versions
         record = shortened(AuditRecord(type=CHANGE, actor=entry.actor, action=action, target=target, detail=detail))
         record.MergeFrom(AuditRecord(at=entry.at, count=1))
@@ -113,23 +113,23 @@ def is_audited_kind(kind: kinds.Kind[Any]) -> bool:
     return kind not in _IMPLIED
 
 
-def _describe_change(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
+def _audit_fields_of_change(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
     """The action, target and detail of a change's audit record, or None if it gets none. `level` is the feature level."""
     kind = change.kind
     old: Any = change.old
     new: Any = change.new
     if kind is kinds.RELEASE:
-        return _describe_new_release(new) if old is None else None
+        return _audit_fields_of_new_release(new) if old is None else None
     noun = "swarm" if kind is kinds.CLUSTER else kind.name.replace("_", "-")
     name = _target_name(kind, old, new)
     if new is None or getattr(new, "removing", False):
         return f"{noun} remove", name, ""
     if kind is kinds.STACK:
-        return _describe_stack_change(old or stacks.Stack(), new) if level >= STACK_SETTINGS else None
+        return _audit_fields_of_stack_change(old or stacks.Stack(), new) if level >= STACK_SETTINGS else None
     if old is None:
         is_version = kind.versioned and new.number > 1
         return (f"{noun} update", name, f"version {new.number}") if is_version else (f"{noun} create", name, "")
-    fields = [path for path in _changed_fields(old, new) if not path.startswith(("meta.", "previous_spec"))]
+    fields = [path for path in _changed_field_paths(old, new) if not path.startswith(("meta.", "previous_spec"))]
     settings = [path.removeprefix("spec.") for path in fields if path.startswith("spec.")]
     if kind is kinds.SERVICE and level >= SERVICE_VERBS:
         verb, settings = _service_verb_and_fields(old, new, settings or fields)
@@ -150,14 +150,14 @@ def _service_verb_and_fields(old: Service, new: Service, fields: list[str]) -> t
     return "rollback" if new.update_status.state == UPDATE_STATE_ROLLBACK_STARTED else "update", fields
 
 
-def _describe_stack_change(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:
+def _audit_fields_of_stack_change(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:
     """The action, target and detail for a change of a stack's release policy or scheduled rehearsal. Otherwise None."""
     settings = {"x-release": old.policy != new.policy, "scheduled rehearsal": old.scheduled != new.scheduled}
     changed = [name for name, differs in settings.items() if differs]
     return ("stack update", new.spec.name, ", ".join(changed)) if changed else None
 
 
-def _describe_new_release(release: stacks.Release) -> tuple[str, str, str] | None:
+def _audit_fields_of_new_release(release: stacks.Release) -> tuple[str, str, str] | None:
     """The action, target and detail for a new release. None if it only records services that were changed directly."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return None
@@ -178,7 +178,7 @@ def _target_name(kind: kinds.Kind[Any], old: Any, new: Any) -> str:
     return str(obj.spec.name if hasattr(obj, "spec") else obj.id)
 
 
-def _changed_fields(old: Any, new: Any) -> Iterator[str]:
+def _changed_field_paths(old: Any, new: Any) -> Iterator[str]:
     """The paths of the fields that differ, such as `spec.task.container.env`.
 
     A path ends at a list or a map, because the keys of a map are text that users wrote.
@@ -188,5 +188,5 @@ def _changed_fields(old: Any, new: Any) -> Iterator[str]:
         if before == after and not (field.has_presence and old.HasField(field.name) != new.HasField(field.name)):
             continue
         is_ours = field.message_type and field.message_type.file.package == "swarm.v1" and not field.is_repeated
-        inner = [f"{field.name}.{path}" for path in _changed_fields(before, after)] if is_ours else []
+        inner = [f"{field.name}.{path}" for path in _changed_field_paths(before, after)] if is_ours else []
         yield from inner or [field.name]

@@ -68,7 +68,7 @@ class WriteCounter:
     def __init__(self) -> None:
         self._written = 0
 
-    def record_writes(self, objects: int) -> None:
+    def count_writes_and_collect_if_due(self, objects: int) -> None:
         self._written += objects
         if self._written >= WRITES_BETWEEN:
             self._written = 0
@@ -76,7 +76,7 @@ class WriteCounter:
 
 
 @contextlib.contextmanager
-def gc_paused() -> Iterator[None]:
+def gc_paused_then_frozen() -> Iterator[None]:
     """Disables the collector while a restore creates many objects, which halves the time of the restore.
 
     Then freezes the new objects. Otherwise the next collection would block every thread for half a second."""

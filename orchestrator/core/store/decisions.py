@@ -32,7 +32,7 @@ class Waiting:
     remedy: Remedy | None = None
 
 
-def set_waiting_reason(now: float, task: Task, reason: Waiting) -> Iterable[Change]:
+def changes_to_set_waiting_reason(now: float, task: Task, reason: Waiting) -> Iterable[Change]:
     """Yields the change that writes into a task's status why it waits, unless the status says so already."""
     stored = task.status
     if reason != Waiting(stored.message, stored.cause, stored.remedy if stored.HasField("remedy") else None):

@@ -77,7 +77,7 @@ def _node_events(old: types.Node | None, new: types.Node | None, snapshot: Snaps
     elif old is None:
         yield "create", attributes
     else:
-        changed = _changed_attributes(_node_fields(old), _node_fields(new))
+        changed = _changed_attributes(_node_fields_reported_in_events(old), _node_fields_reported_in_events(new))
         if new.status.state == types.NODE_STATE_DOWN and "state.new" in changed and new.status.message:
             changed["reason"] = new.status.message
             if cause := new.status.cause:  # it was not lost
@@ -95,7 +95,7 @@ def leader_event(snapshot: Snapshot, node_id: str, term: int) -> types.Event:
     return types.Event(type="node", action="update", id=node_id, attributes=attributes)
 
 
-def _node_fields(node: types.Node) -> dict[str, str]:
+def _node_fields_reported_in_events(node: types.Node) -> dict[str, str]:
     return {
         "state": _enum_word(types.NodeState, node.status.state or types.NODE_STATE_UNKNOWN),
         "availability": _enum_word(types.Availability, node.spec.availability or types.AVAILABILITY_ACTIVE),
@@ -116,14 +116,14 @@ def _service_events(old: types.Service | None, new: types.Service | None, snapsh
         if not old.removing:
             yield "remove", attributes
     else:
-        changed = _changed_attributes(_service_fields(old), _service_fields(new))
+        changed = _changed_attributes(_service_fields_reported_in_events(old), _service_fields_reported_in_events(new))
         if "replicas.new" in changed and old.spec == new.spec:
             changed["reason"] = new.scaling.reason
         if changed or old.spec != new.spec:
             yield "update", attributes | changed
 
 
-def _service_fields(service: types.Service) -> dict[str, str]:
+def _service_fields_reported_in_events(service: types.Service) -> dict[str, str]:
     fields = {
         "image": service.spec.task.container.image,
         "updatestate": _enum_word(types.UpdateState, service.update_status.state).replace("_", " "),

@@ -113,7 +113,7 @@ SECRET = declare(
         "secret",
         types.Secret,
         tables.VersionTable,
-        rules.check_version_number,
+        rules.check_is_next_version,
         hidden=("spec.data",),
         versioned=("spec.data", "spec.template_driver"),
         named_by=lambda task: secrets_of(*containers_of(task)),
@@ -125,7 +125,7 @@ CONFIG = declare(
         "config",
         types.Config,
         tables.VersionTable,
-        rules.check_version_number,
+        rules.check_is_next_version,
         unlisted=("spec.data",),
         versioned=("spec.data", "spec.template_driver"),
         named_by=configs_of,
@@ -217,7 +217,7 @@ def keys_used_by_task(task: types.TaskSpec) -> Iterator[Key]:
     return ((kind, reference.id) for kind, reference in references_in_task_spec(task))
 
 
-def keys_used_by(spec: types.ServiceSpec) -> Iterator[Key]:
+def keys_used_by_service(spec: types.ServiceSpec) -> Iterator[Key]:
     """The keys of the objects that a stored service spec refers to in its task spec, and of the secrets of its routes."""
     yield from keys_used_by_task(spec.task)
     yield from ((SECRET, secret.id) for secret in route_secrets(spec.routes))

@@ -50,7 +50,7 @@ def check_level_is_writable(since: int, level: int, what: str) -> None:
         )
 
 
-def check_cluster_level(cluster: Cluster | None) -> None:
+def check_cluster_level_is_supported(cluster: Cluster | None) -> None:
     """Raises NewerVersion if the cluster's feature level is higher than this program supports."""
     if cluster is not None and cluster.feature_level > SUPPORTED:
         raise NewerVersion(

@@ -46,7 +46,7 @@ def dump(
     `events` come from `EventHistory.serialized_after`, and `audit` comes from `AuditLog.serialized_records`."""
     level = levels.stored_level(snapshot.cluster)  # the release that the swarm came from must be able to read it
     frame, size, objects = SnapshotFrame(schema=level), 0, 0
-    for obj in _objects_in_order(snapshot):
+    for obj in _objects_sorted_by_kind_and_id(snapshot):
         stored = wrap(obj)
         if size and size + stored.ByteSize() > FRAME_BYTES:
             yield _frame_bytes(frame)
@@ -97,12 +97,12 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[AppliedReq
                     f"and {len(requests)} of {frame.end.requests} requests"
                 )
             snapshot = _build_snapshot(index, objects)
-            levels.check_cluster_level(snapshot.cluster)
+            levels.check_cluster_level_is_supported(snapshot.cluster)
             return snapshot, requests, events, audit
     raise InternalError(f"the Raft snapshot at index {index} is damaged: it ends early")
 
 
-def _objects_in_order(snapshot: Snapshot) -> Iterator[StoreObject]:
+def _objects_sorted_by_kind_and_id(snapshot: Snapshot) -> Iterator[StoreObject]:
     for kind in KINDS.values():
         table = snapshot.table(kind)
         yield from (table[id_] for id_ in _sorted_in_pieces(table.ids()))

@@ -36,7 +36,7 @@ class ReleaseTable(Table[Release]):
         failed = (each for each in self.named(rollback.stack) if each.state == RELEASE_STATE_ROLLED_BACK)
         return next((each for each in failed if (each.undone_by or each.number + 1) == rollback.number), None)
 
-    def irreversible_between(self, earlier: ServiceRevision, later: ServiceRevision) -> Release | None:
+    def irreversible_release_between(self, earlier: ServiceRevision, later: ServiceRevision) -> Release | None:
         """A release that is marked as irreversible, and was made after the revision `earlier` but not after `later`.
 
         A rollback of the service from `later` to `earlier` would undo that release. None if there is no such release.

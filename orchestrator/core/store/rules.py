@@ -30,7 +30,7 @@ def check_name_is_unique(editor: Editor[Any], old: object, new: Any) -> None:
         raise AlreadyExists(f'{type(new).__name__.lower()} "{new.spec.name}" exists already; choose another name')
 
 
-def check_version_number(editor: Editor[Any], old: object, new: Any) -> None:
+def check_is_next_version(editor: Editor[Any], old: object, new: Any) -> None:
     """Raises Conflict unless a new version of a secret or config is numbered one higher than the newest stored version.
 
     For version 1, raises AlreadyExists if the name is taken.

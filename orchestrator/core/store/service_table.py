@@ -39,7 +39,7 @@ class ServiceTable(Table[Service]):
         """The services of this name, including those that are being removed."""
         return self._find("name", name) + self._find("removing", name)
 
-    def named_in_any_case(self, name: str) -> tuple[Service, ...]:
+    def named_ignoring_case(self, name: str) -> tuple[Service, ...]:
         return self._find("lower name", name.lower())
 
     def publishing(self, key: PortKey) -> Service | None:
@@ -142,7 +142,7 @@ class ServiceTable(Table[Service]):
         keys += _mount_index_keys(obj.spec)
         mounts = obj.spec.task.container.mounts
         keys += [("single writer", mount.source) for mount in mounts if is_single_writer(mount.volume.spec)]
-        keys += _index_keys_of_sources("cache", (mount for mount in mounts if is_cache_path(mount.target)))
+        keys += _index_keys_of_mount_sources("cache", (mount for mount in mounts if is_cache_path(mount.target)))
         if partner := partner_of(obj.spec.task):
             keys += [("sidecar", True), ("partner", partner)]
         if quorum := quorum_of(obj.spec):
@@ -198,9 +198,9 @@ def _stack_index_keys(stack: str, spec: ServiceSpec) -> Iterator[IndexKey]:
 
 
 def _mount_index_keys(spec: ServiceSpec) -> list[IndexKey]:
-    return _index_keys_of_sources("mount", spec.task.container.mounts)
+    return _index_keys_of_mount_sources("mount", spec.task.container.mounts)
 
 
-def _index_keys_of_sources(index: str, mounts: Iterable[Mount]) -> list[IndexKey]:
+def _index_keys_of_mount_sources(index: str, mounts: Iterable[Mount]) -> list[IndexKey]:
     sources = {mount.source for mount in mounts if mount.source}
     return [(index, key) for key in {_ANY_SOURCE if "{{" in each else each for each in sources}]

@@ -195,17 +195,17 @@ class _SnapshotDraft:
         elif (task := self.editor(kinds.TASK).get(change.task_id)) is None:
             return
         elif isinstance(change, SetTaskStatus):
-            self._set_status(task, change.status)
+            self._set_task_status_unless_stale(task, change.status)
         elif task.desired_state < change.state:
             wanted = copy_of(task)
             wanted.desired_state = change.state
-            self._put(task, wanted)
+            self._check_and_put(task, wanted)
 
     def _create(self, obj: StoreObject) -> None:
         key = key_of(obj)
         if self.get(key) is not None:
             raise AlreadyExists(f"{key[0].name} {obj.id} exists already")
-        self._put(None, copy_of(obj) if self.stamp is not None else obj)
+        self._check_and_put(None, copy_of(obj) if self.stamp is not None else obj)
 
     def _update(self, obj: StoreObject) -> None:
         key = key_of(obj)
@@ -217,7 +217,7 @@ class _SnapshotDraft:
                 f"{key[0].name} {obj.id} changed in the meantime (version {old.meta.version}, not {obj.meta.version}); "
                 "read it again and repeat"
             )
-        self._put(old, copy_of(obj) if self.stamp is not None else obj)
+        self._check_and_put(old, copy_of(obj) if self.stamp is not None else obj)
 
     def _remove(self, key: Key, version: int) -> None:
         old = self.get(key)
@@ -228,7 +228,7 @@ class _SnapshotDraft:
         self.editor(key[0]).delete(key[1])
         self.effects.append(ObjectChange(key[0], key[1], old, None))
 
-    def _set_status(self, task: Task, status: Any) -> None:
+    def _set_task_status_unless_stale(self, task: Task, status: Any) -> None:
         """Stores a task's status, unless it is unchanged, would move the state back, or comes after the task has ended.
 
         An ended task can still become ORPHANED. If the agent reports the end of an ORPHANED task, only `stopped` is set.
@@ -241,7 +241,7 @@ class _SnapshotDraft:
                 return
             confirmed = copy_of(task)
             confirmed.status.stopped = True
-            self._put(task, confirmed)
+            self._check_and_put(task, confirmed)
             return
         if status.state < stored or (is_final(stored) and status.state != TASK_STATE_ORPHANED):
             return
@@ -251,9 +251,9 @@ class _SnapshotDraft:
         report.recorded_at.CopyFrom(before.recorded_at)
         report.stopped = before.stopped
         if status.state != stored or report != before:
-            self._put(task, moved)
+            self._check_and_put(task, moved)
 
-    def _put(self, old: StoreObject | None, new: StoreObject) -> None:
+    def _check_and_put(self, old: StoreObject | None, new: StoreObject) -> None:
         """Checks `new` against the rule of its kind, stores it, and records the change in `effects`.
 
         If there is a stamp, this sets the version and times of `new` in place, so the caller must pass a copy."""

@@ -85,7 +85,7 @@ def is_healthy(task: Task) -> bool:
     )
 
 
-def is_unready(task: Task) -> bool:
+def has_lost_readiness(task: Task) -> bool:
     """Whether the task is running and once passed its readiness check, but fails it now."""
     return task.status.state == TASK_STATE_RUNNING and cause_of(task.status) == TASK_CAUSE_NOT_READY
 
@@ -111,7 +111,7 @@ def is_stuck(task: Task) -> bool:
 
     For a task that gets no traffic, this tells a problem from a normal start.
     """
-    return is_unplaceable(task) or is_unready(task) or is_ended(task) or task.consecutive_failures > 0
+    return is_unplaceable(task) or has_lost_readiness(task) or is_ended(task) or task.consecutive_failures > 0
 
 
 def waits_for_predecessors_address(task: Task) -> bool:

@@ -21,7 +21,7 @@ from swarm.v1.store_pb2 import Command, CommandResult
 from orchestrator.core.store import levels, persistence
 from orchestrator.core.store.audit import AuditLog, audit_records_of
 from orchestrator.core.store.changes import from_action
-from orchestrator.core.store.collector import WriteCounter, gc_paused
+from orchestrator.core.store.collector import WriteCounter, gc_paused_then_frozen
 from orchestrator.core.store.encoding import wrap_key
 from orchestrator.core.store.events import events_of
 from orchestrator.core.store.history import EventHistory
@@ -120,7 +120,7 @@ class Store:
             snapshot, effects = apply_changes(self._snapshot, changes, stamp)
             if entry.schema < levels.LEADER_CHECKS_QUOTAS:
                 check_level6_quotas(self._snapshot, snapshot, changes)
-            levels.check_cluster_level(snapshot.cluster)
+            levels.check_cluster_level_is_supported(snapshot.cluster)
         except SwarmError as error:
             if isinstance(error, InternalError):
                 raise
@@ -135,7 +135,7 @@ class Store:
         self.audit.add(entry.audit)
         records = list(audit_records_of(effects, entry)) if entry.HasField("actor") else []
         self.audit.add(records)
-        self._writes.record_writes(len(effects))
+        self._writes.count_writes_and_collect_if_due(len(effects))
         return _serialize_result(index, written=written, is_audited=bool(records))
 
     def capture(self) -> Callable[[], Iterable[bytes]]:
@@ -149,7 +149,7 @@ class Store:
 
         Raises InternalError, and changes nothing, if the Raft snapshot is damaged or too new.
         """
-        with gc_paused():
+        with gc_paused_then_frozen():
             snapshot, requests, events, audit = persistence.load(index, chunks)
             self.history.replace(events)
             self.audit = AuditLog(audit)

@@ -178,7 +178,7 @@ class NodeTable(Table[Node]):
     def drained(self) -> tuple[Node, ...]:
         return self._find("drained", True)
 
-    def with_attachments(self) -> tuple[Node, ...]:
+    def with_standalone_overlay_containers(self) -> tuple[Node, ...]:
         """The nodes with standalone containers on overlay networks."""
         return self._find("attachments", True)
 
@@ -239,7 +239,7 @@ class NodeTable(Table[Node]):
         keys += [("volume", name) for name in {used.name for used in obj.description.used_volumes}]
         repaired = {used.name.rpartition(".")[0] for used in obj.description.used_volumes if used.differing_files}
         keys += [("differing files", name) for name in repaired]
-        reported = reported_volumes(obj)
+        reported = reported_volume_names(obj)
         keys += [("contents", name) for name in reported]
         set_aside = filter(None, (owner_of_anonymous(each.volume.name) for each in obj.set_aside))
         owners = {owner.service_id for owner in (*anonymous_volumes(obj).values(), *set_aside)}
@@ -253,7 +253,7 @@ class NodeTable(Table[Node]):
         return keys
 
 
-def reported_volumes(node: Node) -> set[str]:
+def reported_volume_names(node: Node) -> set[str]:
     """The names of the volumes that the node reports, as a volume or as a copy."""
     description = node.description
     return {
@@ -265,7 +265,7 @@ def reported_volumes(node: Node) -> set[str]:
 
 def anonymous_volumes(node: Node) -> dict[str, AnonymousOwner]:
     """The anonymous volumes that the node reports, even if their files are missing. Maps each name to its owner."""
-    names = reported_volumes(node).union(node.description.missing_volumes)
+    names = reported_volume_names(node).union(node.description.missing_volumes)
     return {name: owner for name in names if (owner := owner_of_anonymous(name))}
 
 

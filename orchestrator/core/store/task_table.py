@@ -57,7 +57,7 @@ def _tally_entries(task: Task) -> list[_Entry]:
     status, id_, node_id, revision_id = task.status, task.id, task.node_id, task.revision_id
     state, wanted = status.state, is_wanted(task)
     entries: list[_Entry] = [("revision", revision_id, id_)]
-    entries += _tally_entries_of_reports(task)
+    entries += _tally_entries_of_ports_and_volumes(task)
     if node_id:
         entries.append(("node", node_id, id_))
     healthy = state == TASK_STATE_RUNNING and is_healthy(task)
@@ -81,7 +81,7 @@ def _tally_entries(task: Task) -> list[_Entry]:
     return entries
 
 
-def _tally_entries_of_reports(task: Task) -> Iterator[_Entry]:
+def _tally_entries_of_ports_and_volumes(task: Task) -> Iterator[_Entry]:
     """The counters for the ports and the anonymous volumes that the task's agent has reported."""
     if task.status.open_ports:
         yield "listening", "", task.revision_id
@@ -97,7 +97,9 @@ def _has_problem(task: Task) -> bool:
     return bool(status.error or task.consecutive_failures or (status.state < TASK_STATE_ASSIGNED and status.message))
 
 
-def _sorted_slots(slots: Mapping[SlotKey, tuple[str, ...]]) -> Iterable[tuple[SlotKey, tuple[str, ...]]]:
+def _slots_sorted_unless_huge_or_mixed(
+    slots: Mapping[SlotKey, tuple[str, ...]],
+) -> Iterable[tuple[SlotKey, tuple[str, ...]]]:
     """The slots sorted by key, so that all managers see the same order.
 
     They stay unsorted if their keys have different types, or if there are more than LARGEST_DICT of them: callers often read
@@ -133,7 +135,11 @@ class TaskTable(Table[Task]):
 
     def of_service(self, service_id: str) -> Iterator[Task]:
         objects = self._objects
-        return (objects[id_] for _, ids in _sorted_slots(self._by_service.get(service_id, EMPTY)) for id_ in ids)
+        return (
+            objects[id_]
+            for _, ids in _slots_sorted_unless_huge_or_mixed(self._by_service.get(service_id, EMPTY))
+            for id_ in ids
+        )
 
     def slot_keys(self, service_id: str) -> Iterable[SlotKey]:
         """The slots in which the service has tasks. For a global service these are node ids."""
@@ -147,7 +153,9 @@ class TaskTable(Table[Task]):
     ) -> Iterator[tuple[SlotKey, tuple[Task, ...]]]:
         """Each slot of a service (or node, if it is global) with its tasks, oldest first. With `keys`, only these slots."""
         slots, find = self._by_service.get(service_id, EMPTY), self._objects.__getitem__
-        for key, ids in _sorted_slots(slots) if keys is None else ((key, slots.get(key)) for key in keys):
+        for key, ids in (
+            _slots_sorted_unless_huge_or_mixed(slots) if keys is None else ((key, slots.get(key)) for key in keys)
+        ):
             if ids:
                 yield key, tuple(map(find, ids))
 
@@ -166,7 +174,7 @@ class TaskTable(Table[Task]):
         """The ids of the nodes that have tasks, including removed nodes."""
         return [owner for name, owner in self._tallies if name == "node"]
 
-    def count_resource_holders(self, node_id: str) -> Mapping[tuple[str, bool], int]:
+    def count_resource_holders_by_revision(self, node_id: str) -> Mapping[tuple[str, bool], int]:
         """How many tasks hold reservations on the node, by revision id and by whether they should keep running."""
         return self._tally("load", node_id)
 
@@ -236,7 +244,7 @@ class TaskTable(Table[Task]):
     def has_completed_task(self, service_id: str) -> bool:
         return any(state == TASK_STATE_COMPLETE for state, _, _ in self.count_by_state(service_id))
 
-    def with_problems(self, service_id: str) -> Iterator[Task]:
+    def not_running_with_problems(self, service_id: str) -> Iterator[Task]:
         """The service's tasks that are neither running nor marked for shutdown, and that have a problem.
 
         Each has an error, cannot be placed, or replaces a task that failed."""

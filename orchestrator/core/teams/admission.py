@@ -24,7 +24,7 @@ from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.teams.images import image_name_obstacles
 from orchestrator.core.teams.obstacles import Obstacle, raise_if_obstacles, with_subject
 from orchestrator.core.teams.references import ReferenceChecker
-from orchestrator.core.teams.settings import check_settings, forbidden_settings
+from orchestrator.core.teams.settings import check_settings, obstacles_in_settings
 from orchestrator.core.teams.visibility import OWNED_BY_NAME
 
 _KINDS_WITH_CHECKED_SPECS: Collection[Kind[Any]] = (
@@ -37,7 +37,7 @@ _KINDS_WITH_CHECKED_SPECS: Collection[Kind[Any]] = (
 )
 
 
-def team_specs(snapshot: Snapshot, names: Collection[str]) -> list[TeamSpec]:
+def require_team_specs(snapshot: Snapshot, names: Collection[str]) -> list[TeamSpec]:
     """The specs of the named teams. Raises PermissionDenied if none of these teams exists."""
     if found := snapshot.teams.specs_of_teams(names):
         return found
@@ -46,7 +46,7 @@ def team_specs(snapshot: Snapshot, names: Collection[str]) -> list[TeamSpec]:
     )
 
 
-def owning_team(snapshot: Snapshot, teams: Collection[str], noun: str, name: str) -> TeamSpec:
+def require_owning_team(snapshot: Snapshot, teams: Collection[str], noun: str, name: str) -> TeamSpec:
     """The team that owns the name. Raises PermissionDenied unless it is one of `teams`, in which the caller may deploy."""
     owner = snapshot.teams.owner_of(name)
     if owner is not None and owner.spec.name in teams:
@@ -55,7 +55,7 @@ def owning_team(snapshot: Snapshot, teams: Collection[str], noun: str, name: str
 
 
 def _not_owned_obstacle(snapshot: Snapshot, teams: Collection[str], noun: str, name: str) -> Obstacle:
-    starts = " or ".join(f"{prefix}-" for team in team_specs(snapshot, teams) for prefix in prefixes_of(team))
+    starts = " or ".join(f"{prefix}-" for team in require_team_specs(snapshot, teams) for prefix in prefixes_of(team))
     return Obstacle(f'{noun} "{name[:80]}" belongs to no team in which you may deploy', f"begin its name with {starts}")
 
 
@@ -69,11 +69,11 @@ def check_changes(before: Snapshot, changes: Collection[Change], teams: Collecti
         if _changes_only_closed_routes(old, new):
             continue
         if kind is kinds.SERVICE_LOGINS:
-            owning_team(after, teams, "service", after.services[id_].spec.name)
+            require_owning_team(after, teams, "service", after.services[id_].spec.name)
         elif kind not in OWNED_BY_NAME:
             raise PermissionDenied(f"only administrators may change a {kind.name}")
         elif new or old:
-            owning_team(after, teams, kind.name, OWNED_BY_NAME[kind](new or old))
+            require_owning_team(after, teams, kind.name, OWNED_BY_NAME[kind](new or old))
             for spec in _specs_to_check(after, kind, old, new):
                 check_spec(after, teams, kind, spec)
 
@@ -120,7 +120,7 @@ def check_spec(snapshot: Snapshot, teams: Collection[str], kind: Kind[Any], spec
     """Raises PermissionDenied unless one of the teams owns the spec and may deploy it.
 
     The spec may name objects by id or by name, and these objects need not exist yet."""
-    team = owning_team(snapshot, teams, kind.name, spec.name)
+    team = require_owning_team(snapshot, teams, kind.name, spec.name)
     raise_if_obstacles(team, spec_obstacles(snapshot, team, kind, spec))
 
 
@@ -137,7 +137,7 @@ def stack_obstacles(
     the first obstacle. `built` are the names of the images that the deployment builds."""
     owner = snapshot.teams.owner_of(name)
     is_own = owner is not None and owner.spec.name in teams
-    team = owner.spec if owner is not None and is_own else team_specs(snapshot, teams)[0]
+    team = owner.spec if owner is not None and is_own else require_team_specs(snapshot, teams)[0]
     found = [each for kind, spec in specs for each in spec_obstacles(snapshot, team, kind, spec)]
     found += (each for image in built for each in image_name_obstacles(snapshot, team, image))
     if not is_own:  # another name for the stack also changes the names that begin with it
@@ -150,13 +150,15 @@ def check_may_enter_task(snapshot: Snapshot, teams: Collection[str], task: types
     """Raises PermissionDenied unless a member of these teams may open this session in the task, for example `exec`.
 
     A command in a task has the task's privileges, so members may enter only tasks that they could have started."""
-    team = owning_team(snapshot, teams, "service", task.service_name)
+    team = require_owning_team(snapshot, teams, "service", task.service_name)
     check_settings(team, opening)
     spec = (snapshot.revisions.get(task.revision_id) or types.ServiceRevision()).spec
-    raise_if_obstacles(team, with_subject(f'service "{task.service_name}"', _task_obstacles(snapshot, team, spec)))
+    raise_if_obstacles(
+        team, with_subject(f'service "{task.service_name}"', _obstacles_to_entering_task(snapshot, team, spec))
+    )
 
 
-def check_release_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: ReleasePolicy) -> None:
+def check_may_run_release_checks(snapshot: Snapshot, team: TeamSpec, stack: str, policy: ReleasePolicy) -> None:
     """Raises PermissionDenied if a release check names an existing service in which the team may not run `exec`.
 
     A *release check* is a command that tests a new version of a stack in a clone, so it needs the rights of `exec`. The
@@ -164,16 +166,18 @@ def check_release_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy:
     for check in policy.checks:
         if service := snapshot.services.by_name(f"{stack}_{check.service}"):
             subject = f'x-release.checks: the running service "{service.spec.name}"'
-            raise_if_obstacles(team, with_subject(subject, _task_obstacles(snapshot, team, service.spec)))
+            raise_if_obstacles(team, with_subject(subject, _obstacles_to_entering_task(snapshot, team, service.spec)))
 
 
-def _task_obstacles(snapshot: Snapshot, team: TeamSpec, spec: types.ServiceSpec) -> Iterator[Obstacle]:
-    return chain(forbidden_settings(team, spec.task, "task."), ReferenceChecker(snapshot, team).obstacles_in_task(spec))
+def _obstacles_to_entering_task(snapshot: Snapshot, team: TeamSpec, spec: types.ServiceSpec) -> Iterator[Obstacle]:
+    return chain(
+        obstacles_in_settings(team, spec.task, "task."), ReferenceChecker(snapshot, team).obstacles_in_task(spec)
+    )
 
 
 def spec_obstacles(snapshot: Snapshot, team: TeamSpec, kind: Kind[Any], spec: Any) -> Iterator[Obstacle]:
     references = ReferenceChecker(snapshot, team)
-    found = [*forbidden_settings(team, spec), *references.obstacles_in_labels(spec.labels)]
+    found = [*obstacles_in_settings(team, spec), *references.obstacles_in_labels(spec.labels)]
     if kind is kinds.SERVICE:
         found += references.obstacles_in_service(spec)
     elif kind in (kinds.VOLUME, kinds.VOLUME_PATTERN):

@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams.admission import check_spec
-from orchestrator.core.teams.sources import check_pushed_settings
+from orchestrator.core.teams.sources import check_settings_of_teamless_push
 
 
 def check_author_may_run_job(snapshot: Snapshot, rehearsal: Release, check: ReleaseCheck, job: ServiceSpec) -> None:
@@ -32,7 +32,9 @@ def check_author_may_run_job(snapshot: Snapshot, rehearsal: Release, check: Rele
         if author.team:
             check_spec(snapshot, [author.team], kinds.SERVICE, job)
         elif author.is_push:
-            check_pushed_settings(Source(spec=SourceSpec(name=rehearsal.stack, allowed=source.allowed)), [job.task])
+            check_settings_of_teamless_push(
+                Source(spec=SourceSpec(name=rehearsal.stack, allowed=source.allowed)), [job.task]
+            )
     except PermissionDenied as error:
         whose = f"team {author.team}" if author.team else "a Git push"
         raise PermissionDenied(

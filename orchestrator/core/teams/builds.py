@@ -23,8 +23,8 @@ from swarm.v1.types_pb2 import Node
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.admission import team_specs
-from orchestrator.core.teams.images import image_owner, image_rights, joined_team_ids
+from orchestrator.core.teams.admission import require_team_specs
+from orchestrator.core.teams.images import image_rights, joined_team_ids, require_image_name_owner
 from orchestrator.core.teams.settings import check_settings
 
 _MOUNT_NAMESPACE = "BUILDKIT_CACHE_MOUNT_NS"
@@ -32,13 +32,15 @@ _OWNER_LABEL = "swarm.team"
 _KEPT_CONTEXT = "client:"  # begins the key under which the node caches a client's build context
 
 
-def check_and_limit_request(snapshot: Snapshot, teams: Collection[str], node: Node, method: str, data: bytes) -> bytes:
+def check_and_limit_build_host_request(
+    snapshot: Snapshot, teams: Collection[str], node: Node, method: str, data: bytes
+) -> bytes:
     """Checks the first message of a member's call to the gRPC service `BuildHost`, and adds the team's rights and limits.
 
     `data` and the result are serialised. Raises PermissionDenied, FailedPrecondition."""
     message, check = _REQUESTS[method]
     request = message.FromString(data)
-    check(snapshot, team_specs(snapshot, teams), request)
+    check(snapshot, require_team_specs(snapshot, teams), request)
     if isinstance(request, BuildInput):
         _check_build_node_constraints(snapshot, teams, node, request.options)
     if "rights" in message.DESCRIPTOR.fields_by_name:
@@ -50,7 +52,7 @@ def _image_rights_of_teams(snapshot: Snapshot, teams: Collection[str]) -> ImageR
     """The image names that these teams may use. A node checks access to its stored images and layers against them.
 
     Raises PermissionDenied if none of the teams exists."""
-    return image_rights(snapshot, team_specs(snapshot, teams), digests=())
+    return image_rights(snapshot, require_team_specs(snapshot, teams), digests=())
 
 
 def image_rights_of_caller(snapshot: Snapshot, caller: Peer) -> ImageRights | None:
@@ -61,7 +63,7 @@ def image_rights_of_caller(snapshot: Snapshot, caller: Peer) -> ImageRights | No
 def _check_build_node_constraints(
     snapshot: Snapshot, teams: Collection[str], node: Node, options: BuildOptions
 ) -> None:
-    team = _teams_that_must_allow_build(snapshot, team_specs(snapshot, teams), options)[0]
+    team = _teams_whose_rules_apply_to_build(snapshot, require_team_specs(snapshot, teams), options)[0]
     for text in team.constraints:
         if not parse_constraint(text).allows(node):
             raise FailedPrecondition(
@@ -70,7 +72,7 @@ def _check_build_node_constraints(
             )
 
 
-def allowed_build_nodes(snapshot: Snapshot, caller: Peer) -> list[Node]:
+def allowed_or_all_build_nodes(snapshot: Snapshot, caller: Peer) -> list[Node]:
     """The nodes that meet the placement constraints of the caller's teams, or all nodes if none does."""
     teams = snapshot.teams.specs_of_teams(caller.deploys) if is_team_member(caller) else []
     constraints = [parse_constraint(text) for team in teams for text in team.constraints]
@@ -93,7 +95,7 @@ def check_may_use_image(snapshot: Snapshot, teams: Sequence[TeamSpec], reference
 def check_may_name_image(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
     """Raises PermissionDenied unless one of the teams owns this image name, and the name has no digest."""
     _check_name_has_no_digest(reference)
-    image_owner(snapshot, teams, reference)
+    require_image_name_owner(snapshot, teams, reference)
 
 
 def _check_name_has_no_digest(reference: str) -> None:
@@ -103,7 +105,7 @@ def _check_name_has_no_digest(reference: str) -> None:
         )
 
 
-def _teams_that_must_allow_build(
+def _teams_whose_rules_apply_to_build(
     snapshot: Snapshot, teams: Sequence[TeamSpec], options: BuildOptions
 ) -> Sequence[TeamSpec]:
     """The teams whose rules apply to a build: the team that owns its tags, or all of `teams` if it has no tags.
@@ -111,11 +113,11 @@ def _teams_that_must_allow_build(
     A build has no tags if it makes one platform of a multi-platform image. Raises PermissionDenied unless one of `teams`
     owns all the tags."""
     for tag in options.tags:
-        teams = [image_owner(snapshot, teams, tag)]
+        teams = [require_image_name_owner(snapshot, teams, tag)]
     return teams
 
 
-def build_memory_limit(snapshot: Snapshot, team: TeamSpec, wanted: int, option: str) -> int:
+def checked_build_memory_limit(snapshot: Snapshot, team: TeamSpec, wanted: int, option: str) -> int:
     """The memory limit of a build step in bytes: `wanted`, or else the team's limit.
 
     Raises FailedPrecondition if `wanted` exceeds the team's limit. The error names the flag `option`."""
@@ -135,14 +137,14 @@ def _check_and_limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], reques
     If the build has no tag, the limits of the caller's first team apply. The caller gains nothing by that, because a tag
     could select any of the caller's teams."""
     options, sender = request.options, joined_team_ids(snapshot, teams)
-    teams = _teams_that_must_allow_build(snapshot, teams, options)
+    teams = _teams_whose_rules_apply_to_build(snapshot, teams, options)
     if options.network not in ("", *PREDEFINED_NETWORKS):
         raise PermissionDenied(f"only administrators may build with --network {options.network[:80]}")
     for team in teams:
         check_settings(team, options)
     is_chosen = options.memory_bytes and not options.memory_by_default
     options.memory_by_default = not is_chosen and not teams[0].limits.HasField("build_memory_bytes")
-    options.memory_bytes = build_memory_limit(snapshot, teams[0], options.memory_bytes, "--memory")
+    options.memory_bytes = checked_build_memory_limit(snapshot, teams[0], options.memory_bytes, "--memory")
     of_tasks = task_limits(snapshot.cluster, teams[0])
     limits = BuildLimits(
         pids=of_tasks.pids,

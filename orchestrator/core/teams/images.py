@@ -34,10 +34,10 @@ def owns_image(snapshot: Snapshot, team: TeamSpec, reference: str) -> bool:
     """Whether the image's name belongs to the team. Raises InvalidArgument."""
     registry = default_registry(snapshot)
     repository = parse_image_reference(reference).normalized(registry).name
-    return f"{repository}/".startswith(tuple(_own_name_prefixes(team, registry)))
+    return f"{repository}/".startswith(tuple(_image_prefixes_owned_by(team, registry)))
 
 
-def image_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> TeamSpec:
+def require_image_name_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> TeamSpec:
     """The team among `teams` that may give an image this name. Raises PermissionDenied, InvalidArgument."""
     for team in teams:
         if owns_image(snapshot, team, reference):
@@ -65,11 +65,15 @@ def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collect
     If `digests` is given, the result is valid only for those digests: it forbids no others."""
     registry, names = default_registry(snapshot), default_image_access(snapshot)
     opened = {
-        name for team in teams for name in (*allowed_image_prefixes(team.allowed), *_own_name_prefixes(team, registry))
+        name
+        for team in teams
+        for name in (*allowed_image_prefixes(team.allowed), *_image_prefixes_owned_by(team, registry))
     }
     decided = (*opened, *image_prefixes_of_teams(snapshot))
     built = {name for name in built_image_prefixes(snapshot) if not (name in names or name.startswith(decided))}
-    closed, hidden = _closed_built_repositories(snapshot, teams, built, ImageRights(names=names)) if built else ((), ())
+    closed, hidden = (
+        _closed_and_name_only_repositories(snapshot, teams, built, ImageRights(names=names)) if built else ((), ())
+    )
     names |= dict.fromkeys(closed, False) | dict.fromkeys(opened, True)
     rights = ImageRights(
         team=teams[0].name, default_registry=registry, names=names, sender=joined_team_ids(snapshot, teams)
@@ -86,13 +90,13 @@ def default_image_access(snapshot: Snapshot) -> dict[str, bool]:
     names = {normal_prefix(login.spec.name): False for login in snapshot.table(kinds.LOGIN)}
     names[f"{PUBLIC_REGISTRY}/library/"] = True
     names |= dict.fromkeys(image_prefixes_of_teams(snapshot), False)
-    names |= {repository_prefix(snapshot, name): False for name in _images_of_administrators(snapshot)}
+    names |= {repository_prefix(snapshot, name): False for name in _image_names_of_teamless_stacks(snapshot)}
     return names | dict.fromkeys(("localhost/", f"{repository_of(UNNAMED_IMAGE, registry)}/"), False)  # the nodes' own
 
 
 def image_prefixes_of_teams(snapshot: Snapshot) -> list[str]:
     """The prefixes of the image names that any team owns."""
-    return [name for team in snapshot.teams for name in _own_name_prefixes(team.spec, default_registry(snapshot))]
+    return [name for team in snapshot.teams for name in _image_prefixes_owned_by(team.spec, default_registry(snapshot))]
 
 
 def allowed_image_prefixes(allowed: Iterable[str]) -> list[str]:
@@ -115,7 +119,7 @@ def built_image_prefixes(snapshot: Snapshot) -> set[str]:
     return {*recorded, *(repository_prefix(snapshot, name) for name in published)}
 
 
-def _closed_built_repositories(
+def _closed_and_name_only_repositories(
     snapshot: Snapshot, teams: Sequence[TeamSpec], built: set[str], otherwise: ImageRights
 ) -> tuple[Collection[str], Collection[str]]:
     """Returns two subsets of `built`, the repositories of the images that deployments have built.
@@ -161,7 +165,7 @@ def joined_team_ids(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> str:
     return "+".join(sorted(each.id for team in teams for each in snapshot.teams.named(team.name)))
 
 
-def _own_name_prefixes(team: TeamSpec, registry: str) -> Iterator[str]:
+def _image_prefixes_owned_by(team: TeamSpec, registry: str) -> Iterator[str]:
     """The prefixes of the team's image names, as keys of `ImageRights.names`.
 
     A team `python` owns `python/app` and `python-app`, but not `python` itself. Otherwise it could replace the base image
@@ -171,7 +175,7 @@ def _own_name_prefixes(team: TeamSpec, registry: str) -> Iterator[str]:
     yield from map(normal_prefix, team.repositories)
 
 
-def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
+def _image_names_of_teamless_stacks(snapshot: Snapshot) -> Iterator[str]:
     """The names of the swarm's own images that begin with the name of a stack that no team owns.
 
     The images that a stack's deployment builds get such names."""
@@ -187,4 +191,4 @@ def _digest_and_name_pairs(snapshot: Snapshot) -> Iterator[tuple[str, str]]:
 
     Only the swarm's own images are read, because anybody can write any other digest into a spec."""
     for image in catalog.table(snapshot):
-        yield from product(catalog.digests_of(image), catalog.all_names(snapshot, image))
+        yield from product(catalog.digests_of(image), catalog.published_and_referenced_names(snapshot, image))

@@ -21,8 +21,8 @@ from swarm.v1.teams_pb2 import ImageRights
 from swarm.v1.types_pb2 import ContainerSpec, Service
 
 from orchestrator.core.images import catalog
-from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.queries.stacks import services_of, stack_by_prefix, stack_names
+from orchestrator.core.queries.clones import stored_stack_or_empty
+from orchestrator.core.queries.stacks import longest_stack_prefix_of, services_of, stack_names
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams.images import (
     add_closed_digests,
@@ -52,11 +52,15 @@ def image_rights_for_building(snapshot: Snapshot, source: SourceSpec) -> ImageRi
     running = _containers_with_images(snapshot, services_of(snapshot, source.name))
     images = filter(None, (catalog.by_digest(snapshot, each.image_digest) for each in running))
     bases = filter(None, (catalog.table(snapshot).get(base) for image in images for base in image.bases))
-    used = {repository_prefix(snapshot, name) for base in bases for name in catalog.all_names(snapshot, base)}
+    used = {
+        repository_prefix(snapshot, name)
+        for base in bases
+        for name in catalog.published_and_referenced_names(snapshot, base)
+    }
     return _image_rights_of_push(
         snapshot,
         source,
-        _image_prefixes_of_other_owners(snapshot, source.name),
+        _closed_prefixes_of_other_owners(snapshot, source.name),
         used | _image_repositories_run_by_stack(snapshot, source.name),
         None,
     )
@@ -72,9 +76,9 @@ def check_built_image_names(snapshot: Snapshot, source: SourceSpec, references: 
         is_published = catalog.can_publish_names(snapshot) and bool(short)
         image = catalog.by_name(snapshot, reference) if is_published else None
         is_base = image is not None and not (image.index or any(each.last_build.inputs for each in image.names))
-        stack = stack_by_prefix(stack_names(snapshot), split_reference(short).path, SEPARATORS)
+        stack = longest_stack_prefix_of(stack_names(snapshot), split_reference(short).path, SEPARATORS)
         is_taken = stack != source.name and bool(stack or is_base or name in shared)
-        closed = _image_prefixes_of_other_owners(snapshot, source.name) | ({name: False} if is_taken else {})
+        closed = _closed_prefixes_of_other_owners(snapshot, source.name) | ({name: False} if is_taken else {})
         # Stacks may build the same image. But running `postgres` or a shared base is no right to replace it.
         rebuilt = (each.image for each in running if not is_base and (each.image_in_swarm or not is_published))
         rights = _image_rights_of_push(
@@ -97,7 +101,7 @@ def _image_rights_of_push(
     allowed = tuple(allowed_image_prefixes(source.allowed))
     names = {name: is_open or name.startswith(allowed) for name, is_open in closed.items()}
     own = [name for name, stack in _stack_by_image_repository(snapshot).items() if stack == source.name]
-    own += map(normal_prefix, stack_named(snapshot, source.name).built)
+    own += map(normal_prefix, stored_stack_or_empty(snapshot, source.name).built)
     names |= dict.fromkeys((*own, *used, *allowed), True)
     rights = ImageRights(
         team=source.name, source=source.name, default_registry=catalog.default_registry(snapshot), names=names
@@ -105,7 +109,7 @@ def _image_rights_of_push(
     return add_closed_digests(snapshot, rights, digests)
 
 
-def _image_prefixes_of_other_owners(snapshot: Snapshot, stack: str) -> dict[str, bool]:
+def _closed_prefixes_of_other_owners(snapshot: Snapshot, stack: str) -> dict[str, bool]:
     named = (name for name, owner in _stack_by_image_repository(snapshot).items() if owner != stack)
     built = (
         normal_prefix(name) for each in snapshot.table(kinds.STACK) if each.spec.name != stack for name in each.built
@@ -117,7 +121,9 @@ def _stack_by_image_repository(snapshot: Snapshot) -> dict[str, str]:
     """Maps each image repository that the swarm stores to the stack with whose name it begins, unless a team owns it."""
     stacks = stack_names(snapshot)
     names = {each.path for each in catalog.published_names(snapshot)}
-    owners = {name: stack_by_prefix(stacks, name, SEPARATORS) for name in names if not snapshot.teams.owner_of(name)}
+    owners = {
+        name: longest_stack_prefix_of(stacks, name, SEPARATORS) for name in names if not snapshot.teams.owner_of(name)
+    }
     return {repository_prefix(snapshot, name): stack for name, stack in owners.items() if stack}
 
 

@@ -21,7 +21,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.sources_pb2 import Source, SourceSpec
 
-from orchestrator.core.queries.stacks import stack_by_prefix, stack_names
+from orchestrator.core.queries.stacks import longest_stack_prefix_of, stack_names
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams import uses
 from orchestrator.core.teams.images import repository_prefix
@@ -97,7 +97,7 @@ class _StackRights:
             return labels == {self._stack}
         if (noun, name) in self._shared or self._snapshot.teams.owner_of(name):
             return False
-        if stack := stack_by_prefix(self._stacks, name):
+        if stack := longest_stack_prefix_of(self._stacks, name):
             return stack == self._stack
         return not stored and (noun, name) in self._declared
 

@@ -27,7 +27,7 @@ from orchestrator.core.store.states import is_ended
 from orchestrator.core.teams import uses
 from orchestrator.core.teams.images import image_rights
 from orchestrator.core.teams.obstacles import Obstacle, with_subject
-from orchestrator.core.teams.settings import forbidden_settings
+from orchestrator.core.teams.settings import obstacles_in_settings
 
 
 @dataclass
@@ -88,7 +88,7 @@ class ReferenceChecker:
             yield Obstacle(str(error), name=image)
 
     def _attachment_obstacles(self, attachment: types.NetworkAttachmentConfig, checked: set[str]) -> Iterator[Obstacle]:
-        yield from forbidden_settings(self.team, attachment)
+        yield from obstacles_in_settings(self.team, attachment)
         yield from self._network_obstacles(attachment.network)
         if owns_name(self.team, attachment.container):
             yield from self._shared_namespace_obstacles(attachment.container.partition(".")[0], checked)

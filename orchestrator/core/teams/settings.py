@@ -180,10 +180,10 @@ def fields_members_may_set(message_type: str) -> set[str]:
 
 def check_settings(team: TeamSpec, message: Message) -> None:
     """Raises PermissionDenied if `message` has settings that the team may not use."""
-    raise_if_obstacles(team, forbidden_settings(team, message))
+    raise_if_obstacles(team, obstacles_in_settings(team, message))
 
 
-def forbidden_settings(team: TeamSpec, message: Message, path: str = "") -> Iterator[Obstacle]:
+def obstacles_in_settings(team: TeamSpec, message: Message, path: str = "") -> Iterator[Obstacle]:
     """Yields a reason to refuse for each setting that the team may not use, also in nested messages."""
     if len(UnknownFieldSet(message)):  # a newer node would apply it
         yield Obstacle("this manager does not know one of the settings; an administrator can upgrade the swarm")
@@ -199,7 +199,7 @@ def forbidden_settings(team: TeamSpec, message: Message, path: str = "") -> Iter
         is_map = field.message_type is not None and field.message_type.GetOptions().map_entry
         for part in content.values() if is_map else content if field.is_repeated else (content,):
             if isinstance(part, Message):
-                yield from forbidden_settings(team, part, f"{path}{field.name}.")
+                yield from obstacles_in_settings(team, part, f"{path}{field.name}.")
 
 
 def _missing_allowance_obstacle(team: TeamSpec, allowance: Allowance, value: str) -> Obstacle:

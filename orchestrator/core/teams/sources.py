@@ -27,7 +27,7 @@ from swarm.v1.users_pb2 import Membership, Rights
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams.push_images import check_built_image_names, image_rights_for_building
 from orchestrator.core.teams.pushes import check_build_network
-from orchestrator.core.teams.settings import forbidden_settings
+from orchestrator.core.teams.settings import obstacles_in_settings
 
 USER_PREFIX = "git:"  # no user's name has a colon
 IMAGES_PREFIX = "images:"  # of the user of image updates
@@ -96,10 +96,10 @@ def check_and_fill_git_deploy_request(snapshot: Snapshot, peer: Peer, request: D
     Raises PermissionDenied, Unauthenticated."""
     check_source_deploys_own_stack(peer, request.name)
     source, contents = source_deployed_by(snapshot, peer), request.contents
-    check_pushed_settings(source, (*contents.services, *contents.networks, *contents.volumes))
+    check_settings_of_teamless_push(source, (*contents.services, *contents.networks, *contents.volumes))
     # A check also runs with the settings of the current release, which an administrator may have deployed.
     checked = (snapshot.services.by_name(f"{request.name}_{each.service}") for each in request.policy.checks)
-    check_pushed_settings(source, [service.spec.task for service in checked if service])
+    check_settings_of_teamless_push(source, [service.spec.task for service in checked if service])
     for option in ("copy", "expires", "scheduled", "rehearse", "no_rehearsal", "leaves_data"):
         request.ClearField(option)
     if source.spec.rehearse:
@@ -113,7 +113,7 @@ def check_and_limit_git_build_request(snapshot: Snapshot, peer: Peer, data: byte
 
     The limit is needed because no user watches these builds. Raises PermissionDenied."""
     source, request = source_deployed_by(snapshot, peer), BuildInput.FromString(data)
-    check_pushed_settings(source, [request.options])
+    check_settings_of_teamless_push(source, [request.options])
     team = team_of_source(snapshot, source)
     if team is None:
         check_built_image_names(snapshot, source.spec, request.options.tags)
@@ -126,7 +126,7 @@ def check_and_limit_git_build_request(snapshot: Snapshot, peer: Peer, data: byte
     return bytes(request.SerializeToString())
 
 
-def check_published_image_names(snapshot: Snapshot, peer: Peer, names: Iterable[str]) -> None:
+def check_image_names_of_teamless_push(snapshot: Snapshot, peer: Peer, names: Iterable[str]) -> None:
     """Checks the names under which a deployment from Git publishes an image, if no team owns its stack.
 
     The check of the build is not enough, because a multi-platform image gets its names only after its builds. Raises
@@ -135,12 +135,12 @@ def check_published_image_names(snapshot: Snapshot, peer: Peer, names: Iterable[
         check_built_image_names(snapshot, source.spec, names)
 
 
-def check_pushed_settings(source: Source, messages: Iterable[Message]) -> None:
+def check_settings_of_teamless_push(source: Source, messages: Iterable[Message]) -> None:
     """Raises PermissionDenied if a push to a stack without a team has settings that an administrator must allow."""
     if source.team_id:
         return  # the checks of members apply
     as_team = TeamSpec(allowed=source.spec.allowed)
-    obstacles = [each for message in messages for each in forbidden_settings(as_team, message)]
+    obstacles = [each for message in messages for each in obstacles_in_settings(as_team, message)]
     for each in obstacles:
         if not each.flags:
             raise PermissionDenied(f"the stack's files have a setting that a Git push may not deploy: {each.problem}")

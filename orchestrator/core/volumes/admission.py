@@ -22,7 +22,7 @@ from orchestrator.core.volumes.slots import (
     uses_volume_in_single_slot,
     volume_locations_of_slot,
 )
-from orchestrator.core.volumes.waits import status_for_conflict, status_for_slot_data, status_for_split_data
+from orchestrator.core.volumes.waits import status_for_conflict, status_for_split_data, status_for_unreachable_slot_data
 
 
 def why_node_lacks_task_data(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
@@ -30,11 +30,11 @@ def why_node_lacks_task_data(snapshot: Snapshot, task: Task, spec: TaskSpec, nod
 
     It waits if it would find no data, outdated data or another replica's data. In a restored swarm that is on standby, it
     also waits if it would write to a file server."""
-    if is_on_standby(snapshot.cluster) and (target := _target_on_file_server(snapshot, spec)):
+    if is_on_standby(snapshot.cluster) and (target := _writable_path_on_file_server(snapshot, spec)):
         return Waiting(f"the original swarm may still use the file server mounted at {target}, and {ON_STANDBY}")
     directories = list(directories_pinning_task(snapshot, task))
     if apart := next((each for each in directories if each.data.node_id != node.id), None):
-        return status_for_slot_data(snapshot, apart.data, f"it cannot move to {node_name(node)}")
+        return status_for_unreachable_slot_data(snapshot, apart.data, f"it cannot move to {node_name(node)}")
     if taken := why_volume_belongs_to_other_replica(snapshot, task, node):
         return taken
     known = {each.name: each.node_id for each in volume_locations_of_slot(snapshot, task, spec)}
@@ -78,7 +78,7 @@ def _other_node_with_slot_files(
     return ""
 
 
-def _target_on_file_server(snapshot: Snapshot, spec: TaskSpec) -> str:
+def _writable_path_on_file_server(snapshot: Snapshot, spec: TaskSpec) -> str:
     """The container path of a writable mount that uses a plugin or a remote device (`HOST:/PATH`). Empty if there is none."""
     for mount in spec.container.mounts:
         for volume in (mount.volume.spec, stored_volume_or_placeholder(snapshot, mount.source).spec):

@@ -136,7 +136,7 @@ def may_pass_on_anonymous_data(snapshot: Snapshot, task: Task) -> bool:
     )
 
 
-def mark_interchangeable_tasks(snapshot: Snapshot, service: Service, wanted: Sequence[Task]) -> list[Update]:
+def update_interchangeable_flags(snapshot: Snapshot, service: Service, wanted: Sequence[Task]) -> list[Update]:
     """Updates `Task.is_interchangeable` of the `wanted` tasks after the service was scaled.
 
     The tasks that scaling down is about to stop stay interchangeable, so their slots keep no anonymous volumes."""
@@ -210,7 +210,7 @@ def _inherited_volumes_without_sidecars(
     holder, taken = task_holding_data(tasks), set[str]()
     upcoming = tasks[-1] if tasks and tasks[-1] is not holder and is_live(tasks[-1]) else None
     revision = snapshot.revisions.get(upcoming.revision_id) if upcoming is not None else None
-    replaced = _paths_with_other_mounts(snapshot, service, holder or upcoming or Task())
+    replaced = _paths_with_non_anonymous_mounts(snapshot, service, holder or upcoming or Task())
     for volume in anonymous_volumes_with_data(holder or Task()):
         if holder is not None and is_volume_inherited(snapshot, service, holder, volume, (revision or service).spec):
             moved = snapshot.volumes.by_name(volume.name) or Volume()
@@ -222,7 +222,7 @@ def _inherited_volumes_without_sidecars(
         yield from (each for each in found if each.volume.target not in taken | replaced)
 
 
-def _paths_with_other_mounts(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
+def _paths_with_non_anonymous_mounts(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
     """The paths at which the service gives this task's slot something other than an anonymous volume."""
     mounts = service.spec.task.container.mounts
     targets = [each.target for each in mounts if each.source or each.type != MOUNT_TYPE_VOLUME]
@@ -305,7 +305,7 @@ def unneeded_volume_names(snapshot: Snapshot, node: Node, names: Iterable[str]) 
     return found
 
 
-def volume_names_unused_after_stop(snapshot: Snapshot, node: Node) -> set[str]:
+def volume_names_not_inherited_after_stop(snapshot: Snapshot, node: Node) -> set[str]:
     """The names of the anonymous volumes that no task will inherit when the node's tasks stop."""
     owners = {task.service_id for task in snapshot.tasks.on_node(node.id) if task.status.anonymous_volumes}
     return {

@@ -32,15 +32,15 @@ from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, Task
 from orchestrator.core.queries.replica_volumes import volumes_keeping_replicas_apart
 from orchestrator.core.queries.roles import role_recorded_by_upgrade
 from orchestrator.core.queries.tallies import NodeTally
-from orchestrator.core.queries.team_rules import constraints_of
+from orchestrator.core.queries.team_rules import service_and_team_constraints
 from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.replicas import (
     must_replicas_share_node,
     nodes_of_database_replicas,
-    nodes_with_files,
     nodes_with_live_tasks,
+    nodes_with_present_or_lost_files,
 )
 from orchestrator.core.volumes.slots import local_volume_names
 
@@ -144,7 +144,7 @@ class _ServiceFacts:
 
     @cached_property
     def constraints(self) -> list[Constraint]:
-        return [parse_constraint(text) for text in constraints_of(self.snapshot, self.service.spec)]
+        return [parse_constraint(text) for text in service_and_team_constraints(self.snapshot, self.service.spec)]
 
     @cached_property
     def revisions(self) -> list[tuple[str, set[str], list[Task]]]:
@@ -176,7 +176,9 @@ class _SharingGroup:
         if not self._live_revision_ids <= dropped:
             return ServicePlacement(ids, revisions)
         return ServicePlacement(
-            ids, revisions, next((each.node_id for each in self._started_tasks if each.revision_id not in dropped), "")
+            ids,
+            revisions,
+            next((each.node_id for each in self._started_tasks_latest_first if each.revision_id not in dropped), ""),
         )
 
     def constraints(self, without: Collection[str] = ()) -> frozenset[Constraint]:
@@ -186,7 +188,7 @@ class _SharingGroup:
             - Counter(one for each in self._facts_of_members(without) for one in each.constraints)
         )
 
-    def first_primary_node_id(self, without: Collection[str]) -> str:
+    def lowest_primary_node_id(self, without: Collection[str]) -> str:
         """The lowest id among the primary nodes of the group's volumes, ignoring the services in `without`. Empty if none."""
         return min(
             self._service_count_by_primary_node
@@ -221,7 +223,7 @@ class _SharingGroup:
         return {id_ for id_, tasks in self._tasks_by_revision.items() if any(map(is_live, tasks))}
 
     @cached_property
-    def _started_tasks(self) -> list[Task]:
+    def _started_tasks_latest_first(self) -> list[Task]:
         """The tasks that run or have run, sorted by their start time, the latest first."""
         ran = (
             task
@@ -295,13 +297,13 @@ class _MountIndex:
                 self._linked |= dict.fromkeys(group.services, group)
         return group
 
-    def other_services_with_copies(
+    def placement_of_others_with_copies(
         self, stack: str, linked: _SharingGroup
     ) -> tuple[ServicePlacement, frozenset[Constraint]]:
         """Where the stack's services whose volumes have copies run, and their constraints. Leaves out those in `linked`."""
         if (stack, linked) not in self._beside:
             copied, own = self._group_with_copies(stack), linked.services
-            others = copied.find_placement(own, linked.volumes)._replace(last_node=copied.first_primary_node_id(own))
+            others = copied.find_placement(own, linked.volumes)._replace(last_node=copied.lowest_primary_node_id(own))
             self._beside[stack, linked] = others, copied.constraints(own)
         return self._beside[stack, linked]
 
@@ -341,7 +343,7 @@ def companions_by_revision(snapshot: Snapshot, revisions: Iterable[ServiceRevisi
     }
 
 
-def services_sharing_volumes(snapshot: Snapshot, service: Service) -> list[Service]:
+def services_that_must_share_node(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services that must share a node because they share volumes, including `service`. Empty if it is alone."""
     return next(groups_sharing_volumes(snapshot, [service]), [])
 
@@ -380,7 +382,7 @@ def _find_companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Mo
     stack = own.spec.labels.get(STACK_LABEL)
     is_copied = linked.has_copies and not sharing.facts_of(own).is_cluster_member
     copied = (
-        sharing.other_services_with_copies(stack, linked)
+        sharing.placement_of_others_with_copies(stack, linked)
         if stack and is_copied
         else (ServicePlacement(), frozenset[Constraint]())
     )
@@ -395,7 +397,7 @@ def _placement_new_replicas_must_join(snapshot: Snapshot, service: Service, alon
     if not (alone.volumes and must_replicas_share_node(snapshot, service)):
         return ServicePlacement()
     found = alone.find_placement()
-    holders = nodes_with_files(snapshot, service, alone.volumes)
+    holders = nodes_with_present_or_lost_files(snapshot, service, alone.volumes)
     if len(holders | nodes_with_live_tasks(snapshot, service.id, found.revisions)) > 1:
         return ServicePlacement()
     return found._replace(last_node=min(holders, default=""))

@@ -100,7 +100,7 @@ def _contents_except_on_nodes(snapshot: Snapshot, name: str, *, without: set[str
             )
 
 
-def nodes_reporting_volume(snapshot: Snapshot, name: str) -> list[Node]:
+def trusted_nodes_reporting_volume(snapshot: Snapshot, name: str) -> list[Node]:
     """The nodes that report a volume of this name, except for `untrusted_node_ids`."""
     ignored = untrusted_node_ids(snapshot, name)
     return [node for node in snapshot.nodes.with_volume(name) if node.id not in ignored]
@@ -224,7 +224,7 @@ def sort_newest_first(found: Sequence[VolumeContents]) -> list[VolumeContents]:
     return sorted(found, key=newness, reverse=True)
 
 
-def terms_of(found: Sequence[VolumeContents]) -> list[Term]:
+def own_and_successor_terms_of(found: Sequence[VolumeContents]) -> list[Term]:
     """The `Term` of each volume, copy or backup in `found`, and the `Term` of its successor, which replaced it.
 
     A term identifies one decision, such as a failover, about which files tasks use. The caller marks these terms
@@ -330,7 +330,7 @@ def node_yet_to_report_volumes(snapshot: Snapshot) -> Node | None:
     return min((node for node in ready if node.status.epoch != epoch), key=node_name, default=None)
 
 
-def has_unknown_backups(snapshot: Snapshot, volume: Volume) -> bool:
+def needs_backup_repository_scan(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether the managers have yet to look for the volume's backups in its repository.
 
     They look once for a new volume, and again for every volume after the swarm was recovered or restored."""

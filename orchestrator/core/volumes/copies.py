@@ -53,7 +53,7 @@ class RequirementsCache:
         known |= {each.id: requirements_for_copy_node(snapshot, each) for each in users if each.id not in known}
         return [known[each.id] for each in users]
 
-    def nodes_unable_to_run_set(self, snapshot: Snapshot, volume: Volume) -> set[str]:
+    def nodes_unsuitable_for_rest_of_copy_set(self, snapshot: Snapshot, volume: Volume) -> set[str]:
         """The ids of the nodes that cannot run the tasks of some other volume that fails over together with this one."""
         others = _other_ids_in_copy_set(snapshot, volume)
         for id_ in others.difference(self._unfit):
@@ -130,7 +130,7 @@ class _CopyNodeChooser:
         ]
         good.sort(
             key=lambda node: (
-                self._is_unable_to_run_tasks(node),
+                self._is_up_but_unable_to_run_tasks(node),
                 node.id not in self._followed,
                 node.id not in complete,
             )
@@ -159,7 +159,7 @@ class _CopyNodeChooser:
             zone_of(node) in taken_zones,
         )
 
-    def _is_unable_to_run_tasks(self, node: Node) -> bool:
+    def _is_up_but_unable_to_run_tasks(self, node: Node) -> bool:
         """Whether the node is up, but cannot run the volume's tasks."""
         return copy_node_awaited_until(node) == float("inf") and not meets_task_requirements(node, self._demands)
 
@@ -168,7 +168,7 @@ class _CopyNodeChooser:
 
         It should if only the other node can run the volume's tasks, or if only the other node has a copy of the copy
         set's leading volume (`copy_nodes_of_leading_volume`) and can run the tasks too."""
-        if self._is_unable_to_run_tasks(node):
+        if self._is_up_but_unable_to_run_tasks(node):
             return any(meets_task_requirements(other, self._demands) for other in self._ranked_new_nodes())
         if self._followed and node.id not in self._followed:
             return any(
@@ -189,7 +189,10 @@ def rank_copy_nodes(
     The best nodes can run its tasks and those of its copy set, hold copies of the tasks' other volumes, and have the
     fewest copies."""
     known = known or RequirementsCache()
-    demands, unfit_for_set = known.of_services_using(snapshot, volume), known.nodes_unable_to_run_set(snapshot, volume)
+    demands, unfit_for_set = (
+        known.of_services_using(snapshot, volume),
+        known.nodes_unsuitable_for_rest_of_copy_set(snapshot, volume),
+    )
     together, copies_on = known.ids_of_volumes_mounted_with(snapshot, volume), snapshot.volumes.ids_with_copy_on
     nodes = [node for node in snapshot.nodes if node.id not in without and can_receive_volume(node)]
     nodes.sort(key=lambda node: (together.isdisjoint(copies_on(node.id)), len(copies_on(node.id)), node.id))

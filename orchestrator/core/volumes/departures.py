@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, Node, UsedVolume, Volume
 from orchestrator.core.queries.clones import find_owning_clone
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.anonymous import unneeded_volume_names, volume_names_unused_after_stop
+from orchestrator.core.volumes.anonymous import unneeded_volume_names, volume_names_not_inherited_after_stop
 from orchestrator.core.volumes.directories import pinning_directories_on
 from orchestrator.core.volumes.groups import (
     MOVES,
@@ -71,7 +71,7 @@ def drain_outcomes(snapshot: Snapshot, node: Node) -> list[DrainOutcome]:
     users, found = VolumeSlotIndex(snapshot), []
     rooms = FreeResources(snapshot, users)
     for group, causes in groups_with_stay_causes(snapshot, users, node, volume_names_on(snapshot, users, node)):
-        has_begun = all(moving_volume(snapshot, name, node) for name in group.names)
+        has_begun = all(volume_moving_away_from(snapshot, name, node) for name in group.names)
         obstacle = (
             MOVES
             if has_begun or any(causes)
@@ -79,7 +79,7 @@ def drain_outcomes(snapshot: Snapshot, node: Node) -> list[DrainOutcome]:
         )
         for member, cause in zip(group.members, causes, strict=True):
             services = sorted({user.service.spec.name for user in member.users if user.is_kept})
-            moving = moving_volume(snapshot, member.name, node)
+            moving = volume_moving_away_from(snapshot, member.name, node)
             found.append(DrainOutcome(member.name, MOVES if moving else cause or obstacle, services, moving))
     bound = {str(each): each.service.spec.name for each in pinning_directories_on(snapshot, node.id)}
     found += (DrainOutcome(name, control.STAY_CAUSE_DIRECTORY, [service]) for name, service in bound.items())
@@ -117,7 +117,7 @@ def may_drain_skip(snapshot: Snapshot, group: MoveGroup) -> bool:
     return not holds_tasks and all(is_volume_empty_on_node(snapshot, group.node, name) for name in group.names)
 
 
-def moving_volume(snapshot: Snapshot, name: str, node: Node) -> Volume | None:
+def volume_moving_away_from(snapshot: Snapshot, name: str, node: Node) -> Volume | None:
     """The stored `Volume` of this name, if it is moving away from the node. Otherwise None."""
     volume = snapshot.volumes.on_node(name, node.id)
     return volume if volume is not None and volume.home.node_id == node.id and volume.home.next_node_id else None
@@ -136,7 +136,9 @@ def volume_names_on(snapshot: Snapshot, users: VolumeSlotIndex, node: Node) -> l
             if name not in names
             and any(user.node_id == node.id and user.is_kept for user in users.slots_of_volume(name))
         )
-    return sorted(names - unneeded_volume_names(snapshot, node, names) - volume_names_unused_after_stop(snapshot, node))
+    return sorted(
+        names - unneeded_volume_names(snapshot, node, names) - volume_names_not_inherited_after_stop(snapshot, node)
+    )
 
 
 def _why_volume_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> Cause:

@@ -25,7 +25,7 @@ from orchestrator.core.volumes.setting_aside import RollbackVolumeLister, surplu
 MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; the oldest go first
 
 
-def discard_anonymous_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
+def plan_anonymous_volume_cleanup(snapshot: Snapshot, now: float) -> Iterator[Change]:
     """Updates each node's lists of anonymous volumes to delete now or later, and removes their `Volume` objects.
 
     Call this before a removed service or an old task is deleted from the store, because those records show which service

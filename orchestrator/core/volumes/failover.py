@@ -59,10 +59,12 @@ class FailoverClock(NamedTuple):
     doubt_ends: Callable[[], float]  # until when the managers themselves may be the ones that are cut off
 
 
-def replace_unfit_primary(snapshot: Snapshot, volume: Volume, node: Node, clock: FailoverClock) -> float | None:
+def replace_unfit_primary_when_due(
+    snapshot: Snapshot, volume: Volume, node: Node, clock: FailoverClock
+) -> float | None:
     """Gives the volume a new primary node if the current one is up, but its disk or tunnels do not work.
 
-    The copy takes over at once when it has the node's last writes, and otherwise as in `replace_lost_primary`. Returns
+    The copy takes over at once when it has the node's last writes, and otherwise as in `replace_lost_primary_when_due`. Returns
     the wall-clock time at which to decide again, or None."""
     copy, primary = copy_for_failover(snapshot, volume), volume.home
     if copy is None:  # so the lease continues, and the tasks serve as well as they can
@@ -70,10 +72,12 @@ def replace_unfit_primary(snapshot: Snapshot, volume: Volume, node: Node, clock:
     if primary.HasField("leaving_since") and copy.held.settled == primary.leaving_since:
         set_primary(snapshot, volume, copy.node.id, clock.now)
         return None
-    return replace_lost_primary(snapshot, volume, node, clock)
+    return replace_lost_primary_when_due(snapshot, volume, node, clock)
 
 
-def replace_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: FailoverClock) -> float | None:
+def replace_lost_primary_when_due(
+    snapshot: Snapshot, volume: Volume, node: Node | None, clock: FailoverClock
+) -> float | None:
     """Gives the volume a new primary node (`volume.home`) once a failover or the operator's promotion is due.
 
     `node` is the lost node, or None if it was removed. Returns the wall-clock time at which to decide again, or None."""

@@ -27,7 +27,7 @@ def pod_services(snapshot: Snapshot, service: Service) -> Sequence[Service]:
     return (service,) if pod is None else pod.services
 
 
-def volumes_whose_failover_moves(snapshot: Snapshot, service: Service) -> list[Volume]:
+def volumes_whose_failover_moves_service(snapshot: Snapshot, service: Service) -> list[Volume]:
     """The volumes whose failover would start tasks of the service on another node."""
     if service.removing or service.spec.task.HasField("one_off"):
         return []
@@ -37,7 +37,9 @@ def volumes_whose_failover_moves(snapshot: Snapshot, service: Service) -> list[V
 
 def failover_node_ids(snapshot: Snapshot, service: Service) -> set[str]:
     """The ids of the nodes with copies of the volumes whose failover would move the service."""
-    return {copy.node_id for volume in volumes_whose_failover_moves(snapshot, service) for copy in volume.copies}
+    return {
+        copy.node_id for volume in volumes_whose_failover_moves_service(snapshot, service) for copy in volume.copies
+    }
 
 
 def nodes_able_to_run(snapshot: Snapshot, service: Service, node_ids: Set[str]) -> set[str]:

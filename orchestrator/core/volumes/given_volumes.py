@@ -24,7 +24,7 @@ from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.states import has_run
-from orchestrator.core.store.tables import reported_volumes
+from orchestrator.core.store.tables import reported_volume_names
 from orchestrator.core.volumes.slots import local_volume_names
 
 MAX_UNREPORTED = 64  # names in a record that the node does not report; the oldest go first
@@ -76,7 +76,8 @@ def record_volumes_of_removed_tasks(before: Snapshot, after: Snapshot, changes: 
         if task is not None and has_run(task):
             by_node[task.node_id].append(task)
     mounted = {
-        node_id: set(_mounted_volume_names(before, node_id, tasks)) for node_id, tasks in sorted(by_node.items())
+        node_id: set(_mounted_non_cache_volume_names(before, node_id, tasks))
+        for node_id, tasks in sorted(by_node.items())
     }
     return [
         change for node_id, names in mounted.items() if names for change in record_given_volumes(after, node_id, names)
@@ -109,14 +110,14 @@ def _held_volume_names(node: Node) -> set[str]:
     """The names of the volumes that the node holds.
 
     This includes those whose files are missing, because their disk may be mounted late."""
-    return reported_volumes(node).union(node.description.missing_volumes)
+    return reported_volume_names(node).union(node.description.missing_volumes)
 
 
 def _volumes_assigned_to(snapshot: Snapshot, node: Node, names: set[str]) -> set[str]:
     """The volumes among `names` that a task of the node mounts, or of which the node should hold a copy or a clone."""
     revisions = {each.id for each in snapshot.revisions.may_mount(names)} if names else set()
     tasks = (task for task in snapshot.tasks.on_node(node.id) if task.revision_id in revisions)
-    mounted = set(_mounted_volume_names(snapshot, node.id, tasks)) if revisions else set()
+    mounted = set(_mounted_non_cache_volume_names(snapshot, node.id, tasks)) if revisions else set()
     if owners := {name: owner for name in names if (owner := owner_of_anonymous(name))}:
         slots = {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}
         mounted.update(name for name, owner in owners.items() if (owner.service_id, owner.slot) in slots)
@@ -132,7 +133,7 @@ def _nodes_chosen_for_volume(snapshot: Snapshot, name: str) -> set[str]:
     )
 
 
-def _mounted_volume_names(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> Iterator[str]:
+def _mounted_non_cache_volume_names(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> Iterator[str]:
     """The names of the local volumes that these tasks mount on the node, without caches (`swarm.fresh=true`)."""
     node = snapshot.nodes.get(node_id)
     by_revision: dict[str, list[Task]] = defaultdict(list)

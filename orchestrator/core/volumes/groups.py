@@ -87,7 +87,11 @@ def move_groups_of(snapshot: Snapshot, users: VolumeSlotIndex, node: Node, names
             member = _volume_with_slots_and_stay_cause(snapshot, users, node, name)
             if name != first and not any(user.owner in owners and user.node_id == node.id for user in member.users):
                 continue  # the slot has this one elsewhere, or not yet
-            if member.is_namesake and reports_no_volume(node, name) and not any(user.is_kept for user in member.users):
+            if (
+                member.is_namesake
+                and is_volume_known_absent_from(node, name)
+                and not any(user.is_kept for user in member.users)
+            ):
                 continue  # a user has removed it; for a slot that needs it, the report may just be late
             seen.add(name)
             members.append(member)
@@ -98,7 +102,7 @@ def move_groups_of(snapshot: Snapshot, users: VolumeSlotIndex, node: Node, names
             yield MoveGroup(node, sorted(members, key=lambda each: each.name))
 
 
-def reports_no_volume(node: Node, name: str) -> bool:
+def is_volume_known_absent_from(node: Node, name: str) -> bool:
     """Whether the node is ready, and its complete report has no volume or copy of that name."""
     is_reporting = node.status.state == NODE_STATE_READY and not is_cut(node.description)
     return is_reporting and not any(contents_reported_by(node, name))
@@ -149,7 +153,7 @@ def _why_volume_cannot_move_now(
 
     It cannot if one of the slots in `here` also needs a host directory on the node, if the node's files are untrusted or
     conflict with another version of the volume, or if a standalone container uses the volume."""
-    if any(user.is_kept and _has_host_directory_on(snapshot, user, node) for user in here):
+    if any(user.is_kept and _is_pinned_to_node_by_directory(snapshot, user, node) for user in here):
         return control.STAY_CAUSE_LINKED
     if _has_untrusted_or_conflicting_files(snapshot, volume, name, node):
         return control.STAY_CAUSE_CONFLICT
@@ -224,7 +228,7 @@ def _may_namesake_move(declared: Volume, here: Collection[VolumeSlot]) -> bool:
     return not has_primary(declared) and len({user.owner for user in here}) <= 1
 
 
-def _has_host_directory_on(snapshot: Snapshot, user: VolumeSlot, node: Node) -> bool:
+def _is_pinned_to_node_by_directory(snapshot: Snapshot, user: VolumeSlot, node: Node) -> bool:
     service = snapshot.services[user.owner[0]]
     return any(
         each.data.node_id == node.id

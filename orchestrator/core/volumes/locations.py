@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import SlotData, Task, TaskSpec, Volume
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.primary_nodes import volumes_with_primary
-from orchestrator.core.volumes.slots import find_slot_node, slot_has_data_on
+from orchestrator.core.volumes.slots import find_slot_node, slot_may_have_data_on
 
 
 class SharedVolumes(NamedTuple):
@@ -86,7 +86,7 @@ def _where_slot_left_files(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Da
 
     The task waits for that node only if the slot has data in a named volume or a host directory there."""
     last = find_slot_node(snapshot, task, spec) if spec.container.mounts and leaves_files(spec) else None
-    if last is not None and slot_has_data_on(snapshot, task, spec, last):
+    if last is not None and slot_may_have_data_on(snapshot, task, spec, last):
         return DataLocation(last.node_id, last.data)
     for each in anonymous.anonymous_volumes_inherited_by(snapshot, task):
         if each.volume.taken_by or not spec.container.mounts:

@@ -71,7 +71,7 @@ def volumes_written_by_quorum(snapshot: Snapshot, quorum: Quorum) -> set[str]:
     }
 
 
-def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
+def written_volume_names_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
     return {quorum: volumes_written_by_quorum(snapshot, quorum) for quorum in all_quorums(snapshot)}
 
 

@@ -16,8 +16,8 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, SlotData, UsedVolume,
 
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.volumes.contents import contents_reported_by
-from orchestrator.core.volumes.departures import moving_volume
-from orchestrator.core.volumes.groups import GroupedVolume, MoveGroup, move_groups_of, reports_no_volume
+from orchestrator.core.volumes.departures import volume_moving_away_from
+from orchestrator.core.volumes.groups import GroupedVolume, MoveGroup, is_volume_known_absent_from, move_groups_of
 from orchestrator.core.volumes.primary_nodes import set_primary
 from orchestrator.core.volumes.slot_data import with_slot_data
 from orchestrator.core.volumes.users import VolumeSlotIndex
@@ -62,7 +62,9 @@ def cancel_move(home: VolumeHome) -> None:
 
 def cancel_group_moves(snapshot: Snapshot, group: MoveGroup) -> Iterator[Change]:
     """Cancels the moves of the group's volumes, so that they stay on their node."""
-    for volume in map(copy_of, filter(None, (moving_volume(snapshot, name, group.node) for name in group.names))):
+    for volume in map(
+        copy_of, filter(None, (volume_moving_away_from(snapshot, name, group.node) for name in group.names))
+    ):
         cancel_move(volume.home)
         yield Update(volume)
 
@@ -76,11 +78,13 @@ def finish_namesake_move(snapshot: Snapshot, volume: Volume) -> list[Change]:
     if node is None:
         return removal
     if volume.home.next_node_id:  # a move ends by the rule that begins it, or it would begin again
-        is_needed = not reports_no_volume(node, volume.spec.name) or any(
+        is_needed = not is_volume_known_absent_from(node, volume.spec.name) or any(
             move_groups_of(snapshot, VolumeSlotIndex(snapshot), node, [volume.spec.name])
         )
         return [] if is_needed else removal
-    if volume.home.keeps_own or reports_no_volume(node, volume.spec.name):  # it has not moved, or a user has removed it
+    if volume.home.keeps_own or is_volume_known_absent_from(
+        node, volume.spec.name
+    ):  # it has not moved, or a user has removed it
         return removal
     if not has_contents(node, volume) or _is_source_unaware_of_move(snapshot, volume):
         return []

@@ -56,7 +56,7 @@ class NodeData:
         return owner_of_anonymous(self.name) is not None
 
     @property
-    def is_only_here(self) -> bool:
+    def blocks_node_removal(self) -> bool:
         return self.must_leave and not self.is_elsewhere
 
     @property
@@ -64,7 +64,7 @@ class NodeData:
         return "directory" if self.is_directory else "volume"
 
 
-def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
+def data_lost_with_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
     """The volumes and host directories that would be lost with this node, sorted by name.
 
     Data that has a copy or a backup is included. Empty volumes are left out, and so are caches, whose tasks may start empty.
@@ -81,7 +81,7 @@ def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
 
 def data_existing_only_on(snapshot: Snapshot, node: Node) -> list[NodeData]:
     """The data that keeps the node from leaving the swarm, because no copy or backup would survive it."""
-    return [each for each in data_of_node(snapshot, node) if each.is_only_here]
+    return [each for each in data_lost_with_node(snapshot, node) if each.blocks_node_removal]
 
 
 def describe_data(found: Sequence[NodeData]) -> str:
@@ -114,11 +114,11 @@ def _are_all_writes_on_another_node(snapshot: Snapshot, name: str, node: Node) -
     own = contents_on_node(found, node.id, own=True)
     if own is None or not (own.contents.version.branches or own.contents.volume_id):
         return False
-    others = (each for each in found if each.is_own and _is_on_another_node(each, node))
+    others = (each for each in found if each.is_own and _has_files_on_another_node(each, node))
     return any(compare(each.contents, own.contents) is Relation.OLDER for each in others)
 
 
-def _is_on_another_node(contents: VolumeContents, node: Node) -> bool:
+def _has_files_on_another_node(contents: VolumeContents, node: Node) -> bool:
     return contents.node_id not in ("", node.id) and not contents.is_empty
 
 

@@ -51,7 +51,7 @@ def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change
         stored = snapshot.volumes.by_name(name)
         if not (stored and stored.home.node_id) and not _is_used_on_one_node_only(snapshot, users, name):
             continue
-        if pattern.backups.target and _is_on_unassigned_worker(snapshot, name):
+        if pattern.backups.target and _has_files_on_worker_never_given_volume(snapshot, name):
             continue  # its node would get the secret of all backups
         if pattern.copies.HasField("failover") and any(quorum_of(each.service.spec) for each in users.mounts(name)):
             continue  # a member must not return to older data
@@ -93,7 +93,7 @@ def _is_used_on_one_node_only(snapshot: Snapshot, users: VolumeSlotIndex, name: 
     return {user.node_id for user in users.slots_of_volume(name)} <= {*holders, "", RELEASED}
 
 
-def _is_on_unassigned_worker(snapshot: Snapshot, name: str) -> bool:
+def _has_files_on_worker_never_given_volume(snapshot: Snapshot, name: str) -> bool:
     """Whether a worker reports files in the volume, although the managers never assigned the volume to it."""
     workers = {id_ for id_ in nodes_never_given_volume(snapshot, name) if snapshot.nodes[id_].role != NODE_ROLE_MANAGER}
     return any(each.node_id in workers and not each.is_empty for each in known_contents(snapshot, name))

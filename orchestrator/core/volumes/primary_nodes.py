@@ -48,9 +48,9 @@ from orchestrator.core.volumes.contents import (
     contents_reported_by,
     is_up_to_date,
     known_contents,
-    nodes_reporting_volume,
+    own_and_successor_terms_of,
     sort_newest_first,
-    terms_of,
+    trusted_nodes_reporting_volume,
 )
 
 MIN_RECENT_SECONDS = 300.0
@@ -89,7 +89,7 @@ def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", 
         volume = snapshot.volumes.in_slot(in_slot(mount.source, service, slot), service, slot)
         if volume is not None and has_primary(volume):
             yield volume
-    for name in _anonymous_volume_names(snapshot, service, slot):
+    for name in _anonymous_volume_names_pinning_slot(snapshot, service, slot):
         if (
             (volume := snapshot.volumes.by_name(name)) is not None
             and volume.home.node_id
@@ -98,7 +98,7 @@ def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", 
             yield volume
 
 
-def _anonymous_volume_names(snapshot: Snapshot, service: str, slot: int) -> list[str]:
+def _anonymous_volume_names_pinning_slot(snapshot: Snapshot, service: str, slot: int) -> list[str]:
     found = snapshot.services.by_name(service) if slot else None
     return [each.name for each in anonymous.anonymous_volumes_pinning_slot(snapshot, found, slot)] if found else []
 
@@ -123,7 +123,9 @@ def uses_volume(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
     spec, name = service.spec, volume.spec.name
     if volume.HasField("namesake"):
         return spec.name in volume.namesake.services
-    if (owner := owner_of_anonymous(name)) and name in _anonymous_volume_names(snapshot, spec.name, owner.slot):
+    if (owner := owner_of_anonymous(name)) and name in _anonymous_volume_names_pinning_slot(
+        snapshot, spec.name, owner.slot
+    ):
         return True
     plain, templates = _mounted_volume_names(snapshot, service)
     slots = slots_with_own_volumes(snapshot, service) if templates else ()
@@ -310,7 +312,7 @@ def commands_to_allow_node_for_volume(snapshot: Snapshot, volume: Volume, node: 
     )
 
 
-def origin_of_constraints(snapshot: Snapshot, volume: Volume, node: Node) -> Origin:
+def origin_of_unmet_constraints(snapshot: Snapshot, volume: Volume, node: Node) -> Origin:
     """Where the user must change the constraints that keep the volume's services off the node, such as in a stack's files."""
     users = (each for each in services_using_volume(snapshot, volume) if command_to_allow_node(each, node))
     return max((origin_of_settings(snapshot, each.spec.labels) for each in users), default=Origin())
@@ -323,7 +325,7 @@ def uncopied_sibling_volume(snapshot: Snapshot, volume: Volume, node: Node) -> s
     for service in services_using_volume(snapshot, volume):
         for mount in service.spec.task.container.mounts:
             declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
-            holders = {each.id for each in nodes_reporting_volume(snapshot, mount.source)}
+            holders = {each.id for each in trusted_nodes_reporting_volume(snapshot, mount.source)}
             is_plain = not has_primary(declared) and mount_pins_tasks(snapshot, mount, declared)
             if is_plain and volume.home.node_id in holders and node.id not in holders:
                 return mount.source
@@ -357,7 +359,9 @@ def set_primary(
         since=timestamp(now),
         contents_at=contents_at,
         keeps_own=keeps_own,
-        supersedes=latest((*volume.home.supersedes, volume.home.removed.contents.version.term, *terms_of(given_up))),
+        supersedes=latest(
+            (*volume.home.supersedes, volume.home.removed.contents.version.term, *own_and_successor_terms_of(given_up))
+        ),
     )
     is_copy = not keeps_own and (contents_at is None or contents_at.ToNanoseconds())
     if is_copy:

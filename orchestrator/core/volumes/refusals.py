@@ -28,7 +28,7 @@ def why_node_cannot_leave(snapshot: Snapshot, node: Node, empty: Collection[str]
     """Why the node must not leave: it has data that no other node has.
 
     The volumes named in `empty` are ignored, because they have no files now, although tasks use them."""
-    return _describe_data_at_risk(
+    return _describe_data_at_risk_with_remedies(
         snapshot, node, [each for each in data_existing_only_on(snapshot, node) if each.name not in empty]
     )
 
@@ -43,14 +43,14 @@ def why_node_cannot_be_replaced(snapshot: Snapshot, node: Node) -> str:
 
     A node that is up is drained before it is replaced, so then only data that a drain can never move is an obstacle."""
     if node.status.state != NODE_STATE_DOWN:
-        return _describe_data_at_risk(
+        return _describe_data_at_risk_with_remedies(
             snapshot, node, [each for each in data_existing_only_on(snapshot, node) if each.cause in _NEVER_MOVES]
         )
     refusal = why_node_cannot_leave(snapshot, node)
     return refusal and f"{refusal}. If its host is lost, `{swarmctl('status')}` says how to continue without this data"
 
 
-def _describe_data_at_risk(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
+def _describe_data_at_risk_with_remedies(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
     if not found:
         return ""
     ways = []

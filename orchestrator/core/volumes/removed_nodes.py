@@ -36,13 +36,13 @@ from orchestrator.core.volumes.users import VolumeSlotIndex
 
 def record_data_of_removed_node(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
     """The changes that record which volumes and directories a node had. Commit them with the node's removal."""
-    volumes = list(_record_node_as_lost_primary(snapshot, node, now))
+    volumes = list(_record_or_clear_lost_primaries(snapshot, node, now))
     after = snapshot.with_changes(volumes) if volumes else snapshot
     services = (each for each in snapshot.services if not each.removing)
     return [*volumes, *(change for each in services for change in _record_slot_data(after, each, node))]
 
 
-def _record_node_as_lost_primary(snapshot: Snapshot, node: Node, now: float) -> Iterator[Change]:
+def _record_or_clear_lost_primaries(snapshot: Snapshot, node: Node, now: float) -> Iterator[Change]:
     primary_here = {
         volume.spec.name for volume in snapshot.volumes.with_primary_node(node.id) if not volume.HasField("namesake")
     }

@@ -18,7 +18,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.states import holds_node_resources, is_live, is_wanted
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import nodes_reporting_volume
+from orchestrator.core.volumes.contents import trusted_nodes_reporting_volume
 from orchestrator.core.volumes.slot_data import data_of_service
 
 
@@ -70,11 +70,13 @@ def why_volume_belongs_to_other_replica(snapshot: Snapshot, task: Task, node: No
     )
 
 
-def nodes_with_files(snapshot: Snapshot, service: Service, names: set[str]) -> set[str]:
+def nodes_with_present_or_lost_files(snapshot: Snapshot, service: Service, names: set[str]) -> set[str]:
     """The ids of the nodes where these volumes have files, are in use, or have lost their files.
 
     If there are no such nodes, it returns the ids of the removed nodes on which the service's slots had these volumes."""
-    found = {node.id for name in names for node in nodes_reporting_volume(snapshot, name) if _has_files(node, name)}
+    found = {
+        node.id for name in names for node in trusted_nodes_reporting_volume(snapshot, name) if _has_files(node, name)
+    }
     found.update(node.id for node in snapshot.nodes if not names.isdisjoint(node.description.missing_volumes))
     awaited = (each.node_id for each in data_of_service(snapshot, service) if each.name in names and each.node_id)
     return found or {node_id for node_id in awaited if node_id not in snapshot.nodes}

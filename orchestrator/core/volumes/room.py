@@ -116,7 +116,7 @@ class FreeResources:
         """Why the node lacks room for these tasks together. Empty if they fit. The text follows the node's name."""
         if not needs:
             return ""
-        found = _copy_tally(self._resource_use_of(node))
+        found = _copy_tally(self._resource_use_with_reservations(node))
         if not any(has_low_priority(self._snapshot, need.task.service_name) for need in needs):
             self._free_low_priority_devices(found)
         for need in needs:
@@ -130,7 +130,7 @@ class FreeResources:
     def reserve(self, node: Node, needs: Iterable[SlotRequirements]) -> None:
         """Reserves the node's resources for tasks that will move there."""
         for need in needs:
-            found = self._resource_use_of(node)
+            found = self._resource_use_with_reservations(node)
             if not self._is_already_reserved(node, need):
                 self._counted.add((node.id, need.owner))
                 _reserve_resources(found, need)
@@ -141,7 +141,7 @@ class FreeResources:
             each for each in incoming_slots(self._snapshot, self._users) if each.has_stopped or not self._only_stopped
         ]
 
-    def _resource_use_of(self, node: Node) -> NodeTally:
+    def _resource_use_with_reservations(self, node: Node) -> NodeTally:
         if node.id not in self._tallies:
             self._tallies[node.id] = tally_node(self._snapshot, node)
             self.reserve(node, (each.need for each in self._incoming_slots if each.node_id == node.id))

@@ -31,7 +31,7 @@ class RollbackVolumeLister:
 
     def __init__(self, snapshot: Snapshot, now: float, mounted: set[str]) -> None:
         self._snapshot, self._now, self._mounted = snapshot, now, mounted
-        self._services: dict[str, _ServiceVolumes] = {}
+        self._services: dict[str, _AnonymousVolumesOfService] = {}
 
     def entries(
         self, node: Node, volumes: Mapping[str, AnonymousOwner], removed: Collection[str]
@@ -43,13 +43,13 @@ class RollbackVolumeLister:
         # A task's last status may name a volume before its node reports it.
         names = {name for name, each in old.items() if self._now < seconds_of(each.since) + anonymous.REPORT_DELAY}
         for removing in self._snapshot.services.being_removed():
-            names.update(self._volumes_of_service(removing).entries_on(node.id))
+            names.update(self._anonymous_volumes_of(removing).entries_on(node.id))
         found = []
         for name in sorted(names.union(volumes) - self._mounted):
             owner = owner_of_anonymous(name)
             assert owner is not None
             service = self._snapshot.services.get(owner.service_id)
-            known = self._volumes_of_service(service) if service is not None else None
+            known = self._anonymous_volumes_of(service) if service is not None else None
             if owner.service_id in removed or (known is not None and known.is_kept_for_rollback(name, owner, old)):
                 found.append(
                     self._merge_entries(name, old.get(name), known.entries_on(node.id).get(name) if known else None)
@@ -64,13 +64,13 @@ class RollbackVolumeLister:
         entry.since.CopyFrom(old.since if old is not None and is_same else timestamp(self._now))
         return entry
 
-    def _volumes_of_service(self, service: Service) -> _ServiceVolumes:
+    def _anonymous_volumes_of(self, service: Service) -> _AnonymousVolumesOfService:
         if service.id not in self._services:
-            self._services[service.id] = _ServiceVolumes(self._snapshot, service)
+            self._services[service.id] = _AnonymousVolumesOfService(self._snapshot, service)
         return self._services[service.id]
 
 
-class _ServiceVolumes:
+class _AnonymousVolumesOfService:
     """The anonymous volumes of one service, as its tasks record them: which are in use, and which node has each."""
 
     def __init__(self, snapshot: Snapshot, service: Service) -> None:

@@ -36,7 +36,7 @@ from orchestrator.core.volumes.waits import status_for_unavailable_data
 _IN_MEMORY = ("tmpfs", "ramfs")
 
 
-def mounts_of_shared_storage(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mount]:
+def writable_mounts_of_shared_storage(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mount]:
     """The writable mounts of data volumes whose storage several nodes can reach, such as NFS volumes."""
     for mount in volume_mounts(spec):
         specs = mount.volume.spec, stored_volume_or_placeholder(snapshot, mount.source).spec
@@ -140,7 +140,7 @@ def _earlier_writers(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 def shared_storage_of(snapshot: Snapshot, task: Task) -> set[str]:
     """The shared volumes and the network directories that the task or its sidecars write to."""
     revision = revision_with_listed_sidecars(snapshot, task)
-    mounts = () if revision is None else mounts_of_shared_storage(snapshot, revision.spec.task)
+    mounts = () if revision is None else writable_mounts_of_shared_storage(snapshot, revision.spec.task)
     sidecars = (sidecar_task(snapshot, each.id, task) for each in sidecars_of(snapshot, task.service_id))
     writers = (*tasks_of_slot(snapshot, task), *filter(None, sidecars))  # the task itself may not have reported yet
     paths = {path for each in writers for path in each.status.network_directories}

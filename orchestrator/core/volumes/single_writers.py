@@ -59,7 +59,9 @@ def check_labelled_volume_has_one_writer(snapshot: Snapshot, volume: types.Volum
         )
 
 
-def check_volumes_not_taken_over(snapshot: Snapshot, service: types.Service, restored: types.ServiceSpec) -> None:
+def check_rollback_adds_no_second_writer(
+    snapshot: Snapshot, service: types.Service, restored: types.ServiceSpec
+) -> None:
     """Raises FailedPrecondition if a rollback would write to a volume that another service has taken over since."""
     regained = written_volumes(restored) - written_volumes(service.spec)
     if not regained or is_job(restored):

@@ -37,7 +37,11 @@ from orchestrator.core.queries.replica_volumes import VolumeSharing, volume_shar
 from orchestrator.core.queries.volumes import declaration_of, mount_pins_tasks
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
-from orchestrator.core.volumes.contents import contents_conflict_on_node, nodes_reporting_volume, untrusted_node_ids
+from orchestrator.core.volumes.contents import (
+    contents_conflict_on_node,
+    trusted_nodes_reporting_volume,
+    untrusted_node_ids,
+)
 from orchestrator.core.volumes.directories import directories_pinning_task
 from orchestrator.core.volumes.slot_data import data_of_slot, tasks_of_slot
 from orchestrator.core.volumes.writers import mounted_volume_names_of_slot
@@ -175,7 +179,7 @@ def is_used_by_other_slot(snapshot: Snapshot, task: Task, source: str, node_id: 
     return False
 
 
-def slot_has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, slot_node: SlotNode) -> bool:
+def slot_may_have_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, slot_node: SlotNode) -> bool:
     """Whether the task's slot may have files on `slot_node` that it would lack on another node.
 
     A volume on a node that is not ready is assumed to have files, because the node may not have reported them."""
@@ -242,7 +246,7 @@ def nodes_last_using_volume(snapshot: Snapshot, service: Service, name: str) -> 
             in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volume_names(snapshot, service.spec.task)
         ]
         if slot_node is not None and slot_node.volume and name in names:
-            holders = {node.id for node in nodes_reporting_volume(snapshot, name)}
+            holders = {node.id for node in trusted_nodes_reporting_volume(snapshot, name)}
             # The slot may have continued with its other volumes, or wait for that.
             found |= holders if len(holders) == 1 and slot_node.volume != name else {slot_node.node_id}
     return found

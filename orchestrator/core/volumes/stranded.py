@@ -55,7 +55,7 @@ def slot_locations_of_service(
     return _volume_locations_of_service(snapshot, service, set(names).__contains__)
 
 
-def stranded_nodes_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, set[str]]:
+def nodes_of_stranded_slots_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, set[str]]:
     """For each volume, the ids of the nodes that have the volume but cannot run a slot that uses it.
 
     The result is cached for the snapshot, because it is needed for each waiting task."""

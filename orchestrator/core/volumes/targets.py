@@ -59,7 +59,7 @@ class MoveTargets:
         return [volume for volume in found if volume is not None]
 
     @cached_property
-    def _demands(self) -> list[NodeRequirements]:
+    def _node_requirements_of_services(self) -> list[NodeRequirements]:
         return [requirements_for_copy_node(self._snapshot, service) for service in self._group.services]
 
     def is_eligible(self, node: Node) -> bool:
@@ -68,12 +68,12 @@ class MoveTargets:
         Free resources are not checked."""
         is_open = node.spec.availability != AVAILABILITY_PAUSE and not node.description.shutting_down
         if node.id == self._group.node.id or not (
-            is_open and can_receive_volume(node) and meets_task_requirements(node, self._demands)
+            is_open and can_receive_volume(node) and meets_task_requirements(node, self._node_requirements_of_services)
         ):
             return False
-        return not any(self._has_max_replicas(service, node.id) for service in self._group.services)
+        return not any(self._has_reached_max_replicas_on_node(service, node.id) for service in self._group.services)
 
-    def _has_max_replicas(self, service: Service, node_id: str) -> bool:
+    def _has_reached_max_replicas_on_node(self, service: Service, node_id: str) -> bool:
         """Whether the service has reached `max_replicas_per_node` on the node.
 
         Replicas outside this group whose volumes are moving to the node are counted too."""

@@ -13,7 +13,7 @@ from orchestrator.core.store.states import is_ended
 from orchestrator.core.store.tables import anonymous_volumes
 from orchestrator.core.volumes.anonymous import anonymous_volumes_with_data
 from orchestrator.core.volumes.contents import (
-    nodes_reporting_volume,
+    trusted_nodes_reporting_volume,
 )
 
 
@@ -63,14 +63,14 @@ def service_names_by_volume(snapshot: Snapshot) -> Mapping[str, set[str]]:
             )
         for name in sources:
             found[name].add(service.spec.name)
-        for name in _anonymous_volumes_of(snapshot, service):
+        for name in _used_anonymous_volume_names(snapshot, service):
             found[name].add(service.spec.name)
     for (_, name), tasks in tasks_by_node_and_volume(snapshot).items():
         found[name].update(task.service_name for task in tasks)
     return found
 
 
-def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str]:
+def _used_anonymous_volume_names(snapshot: Snapshot, service: types.Service) -> set[str]:
     """The names of the service's anonymous volumes with data, except those that stay only for a rollback.
 
     The statuses of the tasks are read too, because a node's report may be truncated."""
@@ -90,7 +90,7 @@ def nodes_with_current_files(snapshot: Snapshot, volume: str) -> list[types.Node
     declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
     if primary := snapshot.nodes.get(declared.home.node_id):
         return [primary]
-    holders, using = nodes_reporting_volume(snapshot, volume), tasks_by_node_and_volume(snapshot)
+    holders, using = trusted_nodes_reporting_volume(snapshot, volume), tasks_by_node_and_volume(snapshot)
 
     def used_at(node: types.Node) -> int:
         return max((each.used_at.seconds for each in node.description.used_volumes if each.name == volume), default=0)

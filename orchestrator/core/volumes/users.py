@@ -14,7 +14,7 @@ from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.contents import nodes_reporting_volume
+from orchestrator.core.volumes.contents import trusted_nodes_reporting_volume
 from orchestrator.core.volumes.directories import directories_pinning_service
 from orchestrator.core.volumes.slots import (
     SlotNode,
@@ -152,7 +152,7 @@ class VolumeSlotIndex:
                 name = in_slot(mount.source, service.spec.name, task.slot)
                 if "{{" not in name:
                     yield name, MountedVolume(service, mount.volume.spec, task.slot)
-                elif node := self._snapshot.nodes.get(self._node_with_volume(task, service, name)):
+                elif node := self._snapshot.nodes.get(self._node_id_of_slot_volume(task, service, name)):
                     name = expanded(name, values_of(task, service.spec, node.description))
                     yield name, MountedVolume(service, mount.volume.spec, task.slot, follows_slot=False)
 
@@ -166,7 +166,7 @@ class VolumeSlotIndex:
             if mounted.slot in (0, slot):
                 has_task = any(map(is_live, tasks))
                 is_kept = has_task or (is_replicated and (is_paused or any(map(is_wanted, tasks))))
-                node_id = self._node_with_volume(tasks[-1], service, name)
+                node_id = self._node_id_of_slot_volume(tasks[-1], service, name)
                 yield VolumeSlot(service, slot, self._main_service_and_slot(service, slot), node_id, has_task, is_kept)
         if not last:
             yield VolumeSlot(service, 1, self._main_service_and_slot(service, 1), "", is_live=False, is_kept=False)
@@ -181,7 +181,7 @@ class VolumeSlotIndex:
         node exists, the node with the slot's directory lacks the files, and the task has no node yet."""
         holders = {
             node.id
-            for node in nodes_reporting_volume(self._snapshot, name)
+            for node in trusted_nodes_reporting_volume(self._snapshot, name)
             if not is_volume_empty_on_node(self._snapshot, node, name)
         }
         bound = {each.data.node_id for each in directories_pinning_service(self._snapshot, service)}
@@ -190,7 +190,7 @@ class VolumeSlotIndex:
         ]
         return free[0] if len(free) == 1 and slot_node.node_id not in holders and not task.node_id else ""
 
-    def _node_with_volume(self, task: Task, service: Service, name: str) -> str:
+    def _node_id_of_slot_volume(self, task: Task, service: Service, name: str) -> str:
         volume = self._snapshot.volumes.in_slot(name, service.spec.name, task.slot)
         if volume is not None and volume.home.node_id:
             return volume.home.node_id
@@ -214,6 +214,6 @@ class VolumeSlotIndex:
                 else ""
             )
             return stray or (task.node_id if is_live(task) and not task.status.cause else "")
-        if slot_node.volume != name and len(holders := nodes_reporting_volume(self._snapshot, name)) == 1:
+        if slot_node.volume != name and len(holders := trusted_nodes_reporting_volume(self._snapshot, name)) == 1:
             return holders[0].id  # a new slot finds each of its volumes where it was left
         return slot_node.node_id

@@ -35,8 +35,8 @@ from orchestrator.core.volumes.anonymous import InheritedVolume, volume_awaited_
 from orchestrator.core.volumes.contents import (
     ContentsConflict,
     contents_conflict_on_node,
-    has_unknown_backups,
     known_contents,
+    needs_backup_repository_scan,
 )
 from orchestrator.core.volumes.directories import directories_pinning_task
 from orchestrator.core.volumes.locations import DataLocation
@@ -92,9 +92,9 @@ def status_for_unusable_data_node(snapshot: Snapshot, spec: TaskSpec, location: 
         case Volume() as volume:
             return _status_for_unusable_primary(snapshot, volume, why)
         case InheritedVolume() as inherited:
-            return _status_for_anonymous_volume(snapshot, inherited, why)
+            return _status_for_unreachable_anonymous_volume(snapshot, inherited, why)
         case SlotData() as data:
-            return status_for_slot_data(snapshot, data, why)
+            return status_for_unreachable_slot_data(snapshot, data, why)
     if (node := snapshot.nodes.get(location.node_id)) is None:
         return Waiting("it shares a volume with replicas that wait for a removed node, which has their data")
     name = min((each for each in local_volume_names(snapshot, spec, with_fresh=False) if "{{" not in each), default="")
@@ -102,7 +102,7 @@ def status_for_unusable_data_node(snapshot: Snapshot, spec: TaskSpec, location: 
     return status_for_unavailable_data(Remedy.KIND_NODE_UNUSABLE, SlotData(name=name, node_id=node.id), problem)
 
 
-def status_for_slot_data(snapshot: Snapshot, data: SlotData, why: str) -> Waiting:
+def status_for_unreachable_slot_data(snapshot: Snapshot, data: SlotData, why: str) -> Waiting:
     """Builds the status of a task that waits for a host directory, or for a volume without a primary node.
 
     `why` says why the data's node cannot run the task, and follows the node's name in the sentence."""
@@ -129,10 +129,10 @@ def _location_on_primary(volume: Volume) -> SlotData:
     return SlotData(name=volume.spec.name, node_id=volume.home.node_id)
 
 
-def _status_for_anonymous_volume(snapshot: Snapshot, each: InheritedVolume, why: str) -> Waiting:
+def _status_for_unreachable_anonymous_volume(snapshot: Snapshot, each: InheritedVolume, why: str) -> Waiting:
     node = snapshot.nodes[each.node_id]
     if node.status.state == NODE_STATE_READY and not node.description.shutting_down:
-        return status_for_slot_data(snapshot, SlotData(name=each.name, node_id=node.id), why)
+        return status_for_unreachable_slot_data(snapshot, SlotData(name=each.name, node_id=node.id), why)
     message = f"no suitable node: its data at {each.volume.target} is on {node_name(node)}, which {why}"
     if node.status.state == NODE_STATE_DOWN:
         deadline = show_time(volume_awaited_until(snapshot, each), "")
@@ -149,7 +149,7 @@ def why_waits_for_removed_node(snapshot: Snapshot, task: Task, spec: TaskSpec) -
     plain = (each for each in volume_locations_of_slot(snapshot, task, spec) if each.name not in with_home)
     for data in (*plain, *(each.data for each in directories_pinning_task(snapshot, task))):
         if data.node_id and data.node_id not in snapshot.nodes:
-            return status_for_slot_data(snapshot, data, REMOVED)
+            return status_for_unreachable_slot_data(snapshot, data, REMOVED)
     return None
 
 
@@ -175,13 +175,13 @@ def status_for_conflict(snapshot: Snapshot, name: str, conflict: ContentsConflic
     )
 
 
-def why_volume_state_is_unknown(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | None:
+def why_newest_files_are_unknown(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | None:
     """The status of a task that must wait, because the managers do not know which files of a volume are the newest.
 
     Either they have not looked at the volume's backups yet, or files exist, but the volume has no primary node. None if
     the task need not wait."""
     for volume in volumes:
-        if has_unknown_backups(snapshot, volume):
+        if needs_backup_repository_scan(snapshot, volume):
             return Waiting(
                 f"waits until the managers have checked which backups of its volume {volume.spec.name} exist"
             )

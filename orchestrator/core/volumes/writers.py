@@ -46,7 +46,11 @@ class StoppingWriters:
         RUNNING ignores those of its own slot, because it starts only after they have stopped."""
         names = _volumes_and_host_paths(spec, task, is_database=task.role == DATA_ROLE_DATABASE)
         in_its_slot = self._snapshot.tasks.in_slot(task.service_id, slot_key(task))
-        own = self._stopping_tasks_with_data(in_its_slot) if names and task.desired_state == TASK_STATE_RUNNING else ()
+        own = (
+            self._stopping_tasks_and_their_mounts(in_its_slot)
+            if names and task.desired_state == TASK_STATE_RUNNING
+            else ()
+        )
         if names:
             for old, used in (*own, *self._stopping_tasks_of_removed_services):
                 if names & used:
@@ -61,10 +65,12 @@ class StoppingWriters:
         return [
             each
             for id_ in removed
-            for each in self._stopping_tasks_with_data(snapshot.tasks.of_service(id_), removed=True)
+            for each in self._stopping_tasks_and_their_mounts(snapshot.tasks.of_service(id_), removed=True)
         ]
 
-    def _stopping_tasks_with_data(self, tasks: Iterable[Task], *, removed: bool = False) -> list[tuple[Task, set[str]]]:
+    def _stopping_tasks_and_their_mounts(
+        self, tasks: Iterable[Task], *, removed: bool = False
+    ) -> list[tuple[Task, set[str]]]:
         found = []
         for task in sorted(tasks, key=lambda task: task.id):
             node, revision = self._snapshot.nodes.get(task.node_id), self._snapshot.revisions.get(task.revision_id)

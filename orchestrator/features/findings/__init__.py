@@ -27,7 +27,7 @@ from orchestrator.features.findings.cluster.leaderless import leaderless_finding
 from orchestrator.features.findings.cluster.limits import limit_findings
 from orchestrator.features.findings.cluster.managers import manager_findings
 from orchestrator.features.findings.cluster.nodes import node_findings
-from orchestrator.features.findings.cluster.old_nodes import old_node_findings
+from orchestrator.features.findings.cluster.old_nodes import too_old_node_findings
 from orchestrator.features.findings.cluster.swarm import swarm_findings
 from orchestrator.features.findings.finding import STEP, Observed, most_urgent_first
 from orchestrator.features.findings.network.encryption import encryption_findings
@@ -38,13 +38,17 @@ from orchestrator.features.findings.routes.proxies import dns_record_findings, p
 from orchestrator.features.findings.routes.sites import route_certificate_findings
 from orchestrator.features.findings.routes.traffic import traffic_findings
 from orchestrator.features.findings.stacks.clones import clone_findings, without_alerts_of_clones
-from orchestrator.features.findings.stacks.gaps import ignored_protection_findings
+from orchestrator.features.findings.stacks.gaps import ignored_security_setting_findings
 from orchestrator.features.findings.stacks.recent_releases import add_release_advice
-from orchestrator.features.findings.stacks.releases import release_findings
+from orchestrator.features.findings.stacks.releases import jobs_blocking_release_findings
 from orchestrator.features.findings.stacks.sources import source_findings
 from orchestrator.features.findings.stacks.unfinished import unfinished_restore_or_deploy_findings
 from orchestrator.features.findings.storage.anonymous import anonymous_volume_findings
-from orchestrator.features.findings.storage.backups import backup_findings, backup_set_findings, restore_findings
+from orchestrator.features.findings.storage.backups import (
+    backup_findings,
+    non_simultaneous_backup_findings,
+    stack_restore_findings,
+)
 from orchestrator.features.findings.storage.comparisons import copy_checksum_findings
 from orchestrator.features.findings.storage.majorities import lost_majority_findings
 from orchestrator.features.findings.storage.plugins import plugin_findings
@@ -52,8 +56,8 @@ from orchestrator.features.findings.storage.project_files import data_in_contain
 from orchestrator.features.findings.storage.read_back import unreadable_backup_findings
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.teams import assign_findings_to_teams
-from orchestrator.features.findings.workloads.alerts import alert_findings
-from orchestrator.features.findings.workloads.causes import add_causes_from_dependencies
+from orchestrator.features.findings.workloads.alerts import alert_and_expression_findings
+from orchestrator.features.findings.workloads.causes import link_symptoms_to_outages
 from orchestrator.features.findings.workloads.images import image_findings
 from orchestrator.features.findings.workloads.listeners import not_listening_findings
 from orchestrator.features.findings.workloads.memory import out_of_memory_findings
@@ -74,7 +78,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         with faults.guard(f"{STEP} with {subject}"):
             found += check()  # an exception keeps the earlier ones
     with faults.guard(f"{STEP} with dependencies"):
-        add_causes_from_dependencies(snapshot, found, observed, now)
+        link_symptoms_to_outages(snapshot, found, observed, now)
     with faults.guard(f"{STEP} with clones"):
         found = list(without_alerts_of_clones(snapshot, found))
     with faults.guard(f"{STEP} with recent releases"):
@@ -96,7 +100,7 @@ def _checks_by_subject(
         "tasks without a leader": lambda: leaderless_findings(snapshot, observed.answers),
         "nodes": lambda: node_findings(snapshot, observed, now),
         "host names": lambda: host_name_findings(snapshot),
-        "old nodes": lambda: old_node_findings(snapshot, now),
+        "old nodes": lambda: too_old_node_findings(snapshot, now),
         "objects that the managers skip": lambda: skipped_object_findings(snapshot, observed.faults),
         "the managers' states": lambda: diverged_manager_findings(snapshot, observed),
         "plugins": lambda: plugin_findings(snapshot),
@@ -106,12 +110,12 @@ def _checks_by_subject(
         "services": lambda: service_findings(snapshot, now, observed.own_faults),
         "quorums": lambda: quorum_on_one_host_findings(snapshot, now),
         "out-of-memory kills": lambda: out_of_memory_findings(snapshot, now),
-        "releases": lambda: release_findings(snapshot, now),
+        "releases": lambda: jobs_blocking_release_findings(snapshot, now),
         "sources": lambda: source_findings(snapshot),
         "clones": lambda: clone_findings(snapshot, now),
         "listening ports": lambda: not_listening_findings(snapshot),
         "metrics of services": lambda: scrape_findings(snapshot, observed.unscraped, now),
-        "alerts": lambda: alert_findings(snapshot, observed.readings),
+        "alerts": lambda: alert_and_expression_findings(snapshot, observed.readings),
         "traffic": lambda: traffic_findings(snapshot, observed.failing),
         "proxies": lambda: proxy_findings(snapshot),
         "floating addresses": lambda: floating_address_findings(snapshot),
@@ -123,12 +127,12 @@ def _checks_by_subject(
         "checksums of copies": lambda: copy_checksum_findings(snapshot, now, observed.own_faults),
         "anonymous volumes": lambda: anonymous_volume_findings(snapshot),
         "bind mounts of Compose projects": lambda: data_in_container_findings(snapshot),
-        "ignored security settings": lambda: ignored_protection_findings(snapshot),
+        "ignored security settings": lambda: ignored_security_setting_findings(snapshot),
         "backups": lambda: backup_findings(snapshot, now),
-        "backup sets": lambda: backup_set_findings(snapshot),
+        "backup sets": lambda: non_simultaneous_backup_findings(snapshot),
         "reading backups back": lambda: unreadable_backup_findings(snapshot, now),
         "dates in the future": lambda: future_date_findings(snapshot, now),
-        "restores": lambda: restore_findings(snapshot),
+        "restores": lambda: stack_restore_findings(snapshot),
         "limits of teams": lambda: team_limit_findings(snapshot),
         "limits": lambda: limit_findings(snapshot, now),
         "the clean-up": lambda: delayed_cleanup_findings(snapshot),

@@ -24,8 +24,11 @@ from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.threads import run_scan_in_thread_if_large
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.managers import unreachable_voter_ids
-from orchestrator.features.findings.cluster.nodes import count_recent_node_failures, times_of_recent_node_failures
-from orchestrator.features.findings.cluster.silence import address_to_probe, is_down_without_known_cause
+from orchestrator.features.findings.cluster.nodes import (
+    count_recent_unexplained_node_failures,
+    times_when_nodes_recently_went_down,
+)
+from orchestrator.features.findings.cluster.silence import address_to_probe, is_down_without_heartbeats
 from orchestrator.features.findings.dates import FindingDates
 from orchestrator.features.findings.finding import (
     ExpressionResult,
@@ -37,9 +40,9 @@ from orchestrator.features.findings.finding import (
 from orchestrator.features.findings.routes.traffic import (
     RECENT_WINDOW,
     SHORT_WINDOW,
-    choose_traffic_windows,
     failing_services,
     has_failed_requests,
+    traffic_of_shortest_usable_window,
 )
 
 TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
@@ -91,13 +94,13 @@ class Observer:
         self._silences: dict[str, SilenceCause] = {}  # by node id; the node that was examined last comes last
 
     def observed(self) -> Observed:
-        lost = count_recent_node_failures(self._store.history, self._clock.wall())
+        lost = count_recent_unexplained_node_failures(self._store.history, self._clock.wall())
         return Observed(
             self._consensus.status(),
             has_expired=self._certificate_expiry() <= self._clock.wall(),
             has_just_started=self._has_just_started,
             losses=lost,
-            lost_at=times_of_recent_node_failures(self._store.history, self._clock.wall()),
+            lost_at=times_when_nodes_recently_went_down(self._store.history, self._clock.wall()),
             dates=self.dates.as_dict(),
             undelivered=self.undelivered,
             stale_records=dict(self.stale_records),
@@ -122,7 +125,9 @@ class Observer:
             if leadership.is_leader or not leadership.leader_id or self._failing or number % FOLLOWER_ROUNDS == 0:
                 traffic, recent = await read(self._store.snapshot(), WINDOW), Traffic()
                 if has_failed_requests(traffic):
-                    traffic = choose_traffic_windows(traffic, await read(self._store.snapshot(), SHORT_WINDOW))
+                    traffic = traffic_of_shortest_usable_window(
+                        traffic, await read(self._store.snapshot(), SHORT_WINDOW)
+                    )
                     recent = await read(self._store.snapshot(), RECENT_WINDOW)
                 before, now = self._failing, self._clock.wall()
                 decide = partial(failing_services, traffic=traffic, recent=recent, before=before, now=now)
@@ -147,12 +152,12 @@ class Observer:
             await asyncio.sleep(DATES_INTERVAL)
             while True:
                 began = self._clock.monotonic()
-                await self.update_dates()
+                await self.update_finding_dates()
                 await asyncio.sleep(max(DATES_INTERVAL, DATES_LOAD_FACTOR * (self._clock.monotonic() - began)))
                 await run_shielded(asyncio.to_thread(self.dates.save))
                 await watch.next_within(DATES_IDLE)
 
-    async def update_dates(self) -> None:
+    async def update_finding_dates(self) -> None:
         """Records the dates of new findings, and forgets those of findings that are over.
 
         Nothing is forgotten while there is no leader, or just after this manager's start, because the manager cannot
@@ -197,7 +202,7 @@ class Observer:
         silent = (
             node
             for node in nodes
-            if (node.id in lost or is_down_without_known_cause(node))
+            if (node.id in lost or is_down_without_heartbeats(node))
             and not may_belong_to_original_swarm(snapshot, node)
         )
         return {node.id: address for node in silent if (address := address_to_probe(node))}

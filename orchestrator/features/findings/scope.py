@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.images import catalog
 from orchestrator.core.queries.lookup import find_service
-from orchestrator.core.queries.stacks import services_of, stack_by_prefix, stack_names
+from orchestrator.core.queries.stacks import longest_stack_prefix_of, services_of, stack_names
 from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
@@ -30,7 +30,7 @@ class Scope(NamedTuple):
     stack: str = ""
 
     @property
-    def backup_name(self) -> str:
+    def name_in_backup_list(self) -> str:
         """The name under which the status lists the backups of this stack or service."""
         return self.stack or self.services[0].spec.labels.get(STACK_LABEL) or self.services[0].spec.name
 
@@ -70,7 +70,7 @@ def findings_in_scope(
                 return (found.type, found.kind) in INCOMPLETE_STATUS_KINDS or (
                     has_routes and found.kind in _ROUTING_KINDS
                 )
-            case "volume" if scope.stack and stack_by_prefix(stacks, found.name) == scope.stack:
+            case "volume" if scope.stack and longest_stack_prefix_of(stacks, found.name) == scope.stack:
                 return True
             case "volume":
                 return any(
@@ -92,7 +92,7 @@ def _objects_in_scope(snapshot: Snapshot, scope: Scope) -> set[tuple[str, str]]:
         subjects.update(("network", network.spec.name) for network in networks)
     ids = {service.id for service in scope.services}
     for image in catalog.table(snapshot):
-        if any(each.id in ids for each in catalog.services_of(snapshot, image)):
+        if any(each.id in ids for each in catalog.services_with_revision_using(snapshot, image)):
             subjects.add(("image", image_name_in_findings(snapshot, image)))
     return subjects
 

@@ -22,7 +22,7 @@ def domain_effects(
     simulation: Simulation, services: Sequence[types.Service], effects: Sequence[Effect]
 ) -> list[Effect]:
     of_services = {each.name: each for each in effects if each.type == "service"}
-    outcome, reason, advice = _proxy_outcome(simulation)
+    outcome, reason, advice = _proxy_outcome_reason_and_advice(simulation)
     domains: dict[str, Effect] = {}
     for service in services:
         for route in service.spec.routes:
@@ -33,7 +33,7 @@ def domain_effects(
     return list(domains.values())
 
 
-def _proxy_outcome(simulation: Simulation) -> tuple[str, str, str]:
+def _proxy_outcome_reason_and_advice(simulation: Simulation) -> tuple[str, str, str]:
     """Whether visitors still reach a proxy: the outcome, the reason and the advice."""
     lost = [node for node in proxy_nodes(simulation.before) if simulation.is_lost(node.id)]
     left = [node for node in proxy_nodes(simulation.after) if node.status.state != types.NODE_STATE_DOWN]

@@ -12,11 +12,11 @@ from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.core.images.catalog import images_losing_last_copy_without
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.failover_images import images_of_next_tasks, volumes_whose_failover_moves
+from orchestrator.core.volumes.failover_images import images_of_next_tasks, volumes_whose_failover_moves_service
 from orchestrator.features.forecast.simulation import Simulation
 
 
-def image_effects(simulation: Simulation) -> Iterator[Effect]:
+def lost_image_effects(simulation: Simulation) -> Iterator[Effect]:
     """Yields an effect for each named image that only the lost nodes keep."""
     for name in sorted(
         {
@@ -54,7 +54,7 @@ def _nodes_taking_over_volumes(simulation: Simulation, service: Service) -> list
     """The nodes to which the service's volumes fail over or move in the simulation."""
     leaving = (
         each
-        for each in volumes_whose_failover_moves(simulation.before, service)
+        for each in volumes_whose_failover_moves_service(simulation.before, service)
         if each.home.node_id in simulation.node_ids
     )
     moved = filter(None, (simulation.after.volumes.get(each.id) for each in leaving))

@@ -27,11 +27,11 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_ended, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.copies import can_receive_volume
-from orchestrator.core.volumes.node_data import data_of_node
+from orchestrator.core.volumes.node_data import data_lost_with_node
 from orchestrator.core.volumes.primary_nodes import complete_copies_of, is_primary_lost, volume_report_of
 from orchestrator.core.volumes.refusals import why_node_cannot_be_replaced
 from orchestrator.core.volumes.waits import remedy_of
-from orchestrator.features.findings.cluster.managers import unreachable_voter_ids, voters
+from orchestrator.features.findings.cluster.managers import unreachable_voter_ids, voting_manager_ids
 from orchestrator.features.forecast.report import loss_scenario
 
 LONG_GRACE_PERIOD = 60.0  # seconds; with a longer one, a task should not keep its host's other services down
@@ -48,7 +48,7 @@ def maintenance_status_of(snapshot: Snapshot, node: types.Node, consensus: Conse
         holds=[*_reasons_not_to_stop(snapshot, node, consensus, now), *last_ones],
         remains=[*_describe_tasks_and_data_left(snapshot, node, now), *last_ones],
         is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
-        voters=sorted(set(voters(consensus)) - unreachable_voter_ids(consensus)),
+        voters=sorted(set(voting_manager_ids(consensus)) - unreachable_voter_ids(consensus)),
         refusal=why_node_cannot_be_replaced(snapshot, node),
         slow_tasks=_tasks_with_long_grace_period(snapshot, node, now),
     )
@@ -80,7 +80,7 @@ def _task_shortages(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
         ready, required = counts.of(service).healthy, counts.of(service).expected
         if (missing := required - ready) > 0 and not is_job(service.spec):
             problem = f"service {service.spec.name} has {ready} of {required} tasks ready"
-            if any(map(remedy_of, snapshot.tasks.with_problems(service.id))):
+            if any(map(remedy_of, snapshot.tasks.not_running_with_problems(service.id))):
                 problem += f", and waits for its data; `{swarmctl('status')}` says how it can continue"
             yield Shortage(id=service.id, missing=missing, problem=problem, involves_node=service.id in here)
 
@@ -155,7 +155,7 @@ def _why_task_must_not_stop(task: types.Task, holding: Sequence[BlockingSlot]) -
 
 def _describe_tasks_and_data_left(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[str]:
     staying = {each.task.id: each.why_stays for each in tasks_left_on_drained_node(snapshot, node, now)}
-    for each in data_of_node(snapshot, node):
+    for each in data_lost_with_node(snapshot, node):
         if each.must_leave:
             yield f"{each.type} {each.name} is still on {node_name(node)}"
     for task in snapshot.tasks.on_node(node.id):

@@ -15,10 +15,10 @@ from swarm.v1.overview_pb2 import Effect, Forecast
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.cluster.managers import unreachable_voter_ids, voters
+from orchestrator.features.findings.cluster.managers import unreachable_voter_ids, voting_manager_ids
 from orchestrator.features.forecast.domains import domain_effects
-from orchestrator.features.forecast.images import failed_pull_effects, image_effects
-from orchestrator.features.forecast.services import service_effects
+from orchestrator.features.forecast.images import failed_pull_effects, lost_image_effects
+from orchestrator.features.forecast.services import service_and_data_effects
 from orchestrator.features.forecast.simulation import Simulation, change_to_mark_down
 from orchestrator.features.forecast.volumes import data_effects, data_on_lost_nodes
 
@@ -43,8 +43,10 @@ class Scenario(NamedTuple):
 
 def loss_scenario(nodes: Sequence[types.Node], consensus: ConsensusStatus, now: float) -> Scenario:
     """The scenario in which all these nodes fail at once. `now` is the wall-clock time."""
-    left = set(voters(consensus)) - unreachable_voter_ids(consensus) - {node.id for node in nodes}
-    return Scenario(nodes, [change_to_mark_down(node, now) for node in nodes], 2 * len(left) > len(voters(consensus)))
+    left = set(voting_manager_ids(consensus)) - unreachable_voter_ids(consensus) - {node.id for node in nodes}
+    return Scenario(
+        nodes, [change_to_mark_down(node, now) for node in nodes], 2 * len(left) > len(voting_manager_ids(consensus))
+    )
 
 
 def reboot_scenario(node: types.Node, consensus: ConsensusStatus, now: float) -> Scenario:
@@ -71,11 +73,11 @@ def forecast(
     simulation = Simulation(snapshot, {node.id for node in scenario.nodes}, now, has_quorum=scenario.keeps_quorum)
     (simulation.shut_down if scenario.shuts_down else simulation.run)(scenario.changes)
     data = data_on_lost_nodes(simulation)
-    effects = service_effects(simulation, services, data)
+    effects = service_and_data_effects(simulation, services, data)
     effects += domain_effects(simulation, services, effects)
     named = {each.name for each in effects if each.type == "volume"}
     idle = [each for each in data if not each.services and each.name not in named and (each.must_leave or not is_brief)]
-    others = [*data_effects(simulation, idle), *(() if is_brief else image_effects(simulation))]
+    others = [*data_effects(simulation, idle), *(() if is_brief else lost_image_effects(simulation))]
     effects += (each for each in others if sees(each.type, each.name))
     effects += failed_pull_effects(simulation, services)
     effects.sort(key=_urgency_sort_key)
@@ -115,7 +117,7 @@ def _describe_worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> s
         found,
         key=lambda each: (
             rank(each.effects[0]),
-            not _first_volume_out_of_sync(each),
+            not _first_effect_with_inconsistent_data(each),
             _urgency_sort_key(each.effects[0])[1],
         ),
     )
@@ -131,7 +133,7 @@ def _describe_worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> s
     if first.type in ("volume", "directory"):
         subject = f"the {first.type} {subject}"
     text = f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(subject, loss=loss)}"
-    alone = _first_volume_out_of_sync(worst) if first.outcome == LOSES_DATA else None
+    alone = _first_effect_with_inconsistent_data(worst) if first.outcome == LOSES_DATA else None
     return f"{text}, and {alone.name} would have older data than {some_of(alone.ahead, 1)}" if alone else text
 
 
@@ -152,6 +154,6 @@ def _rests_on_guessed_dependency(effect: Effect) -> bool:
     return effect.outcome == RETURNS and bool(effect.advice)
 
 
-def _first_volume_out_of_sync(found: Forecast) -> Effect | None:
+def _first_effect_with_inconsistent_data(found: Forecast) -> Effect | None:
     """The effect on the first volume that would lose writes which other volumes of its stack keep. None if there is none."""
     return next((each for each in found.effects if each.ahead), None)

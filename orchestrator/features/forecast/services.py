@@ -29,7 +29,7 @@ from orchestrator.features.forecast.simulation import Simulation, missing_image
 from orchestrator.features.forecast.volumes import MORE_MANAGERS, data_effects
 
 
-def service_effects(
+def service_and_data_effects(
     simulation: Simulation, services: Sequence[types.Service], data: Sequence[NodeData]
 ) -> list[Effect]:
     """The effects on the services, and on the volumes and host directories in `data` that these services need."""
@@ -84,7 +84,7 @@ def _set_service_outcome(
             inherit(effect, volume)
     if not runs and all(each.outcome == LOSES_DATA for each in volumes):  # so no volume is the cause
         effect.outcome = NEEDS_PERSON
-        effect.reason, effect.advice = _why_no_ready_task(simulation, service, problem)
+        effect.reason, effect.advice = _reason_and_advice_for_no_ready_task(simulation, service, problem)
 
 
 def _set_outcome_without_outage(
@@ -125,7 +125,9 @@ def _set_outcome_after_replacement(simulation: Simulation, service: types.Servic
             )
 
 
-def _why_no_ready_task(simulation: Simulation, service: types.Service, problem: str) -> tuple[str, str]:
+def _reason_and_advice_for_no_ready_task(
+    simulation: Simulation, service: types.Service, problem: str
+) -> tuple[str, str]:
     """Returns the reason why the service would have no ready task, and advice on how to avoid that outage."""
     if not simulation.has_quorum:
         return "the managers would have no quorum", MORE_MANAGERS

@@ -53,12 +53,12 @@ def missing_image(snapshot: Snapshot, spec: types.TaskSpec) -> str:
             for task in snapshot.tasks.of_service(revision.service_id)
             if task.revision_id == revision.id and is_serving(task)
         )
-        if not any(_is_up(snapshot, task.node_id) for task in running):
+        if not any(_exists_and_is_not_down(snapshot, task.node_id) for task in running):
             return used.image
     return ""
 
 
-def _is_up(snapshot: Snapshot, node_id: str) -> bool:
+def _exists_and_is_not_down(snapshot: Snapshot, node_id: str) -> bool:
     return node_id in snapshot.nodes and snapshot.nodes[node_id].status.state != types.NODE_STATE_DOWN
 
 
@@ -108,24 +108,24 @@ class Simulation:
 
     def is_lost(self, node_id: str) -> bool:
         """Whether the scenario takes the node down. False for a drained node."""
-        return node_id in self.node_ids and not _is_up(self.after, node_id)
+        return node_id in self.node_ids and not _exists_and_is_not_down(self.after, node_id)
 
     def run(self, changes: Sequence[Change]) -> None:
         """Applies the scenario's changes, and simulates the managers' reaction.
 
         Without a quorum the managers do nothing, and only the tasks that need a leader's permission to run stop."""
-        self._apply_changes(changes)
+        self._apply_changes_and_track_outages(changes)
         if self.has_quorum:
             self._run_until_idle()
         else:
-            self._apply_changes(list(self._fail_tasks_with_leases()))
+            self._apply_changes_and_track_outages(list(self._changes_to_fail_tasks_needing_leader()))
 
     def shut_down(self, marks: Sequence[Change]) -> None:
         """Simulates a clean shutdown: applies `marks`, lets the managers replace the tasks, then marks the nodes as down.
 
         `marks` are the changes that flag the nodes as shutting down. Managers on these nodes still vote while the tasks are
         replaced."""
-        self._apply_changes(marks)
+        self._apply_changes_and_track_outages(marks)
         self._run_until_idle()
         self.run([change_to_mark_down(self.after.nodes[node_id], self.now) for node_id in self.node_ids])
 
@@ -135,9 +135,9 @@ class Simulation:
         end = max([end, *(at + SIMULATED_TIME for at in self._stops_at.values())])
         for _ in range(MAX_ROUNDS):
             decision = self._core.decide(self.after, self.now, self.now)
-            self._apply_changes(decision.changes)
+            self._apply_changes_and_track_outages(decision.changes)
             reports = [*self._simulate_task_reports(), *self._simulate_volume_move_reports()]
-            self._apply_changes(reports)
+            self._apply_changes_and_track_outages(reports)
             if decision.changes or reports:
                 continue
             wake_at = earliest([decision.wake_at, *self._stops_at.values()])
@@ -146,7 +146,7 @@ class Simulation:
             self.now = max(wake_at, self.now + MIN_STEP * (self.now - self.began))
         self.is_complete = False
 
-    def _apply_changes(self, changes: Sequence[Change]) -> None:
+    def _apply_changes_and_track_outages(self, changes: Sequence[Change]) -> None:
         if not changes:
             return
         self.after, effects = apply_changes(self.after, changes, Stamp(self.after.index + 1, timestamp(self.now)))
@@ -165,7 +165,11 @@ class Simulation:
         self._stops_at = {id_: at for id_, at in self._stops_at.items() if id_ not in due}
         changed, self._changed = sorted((self._changed | due) - self._stops_at.keys()), set()
         for task in filter(None, map(self.after.tasks.get, changed)):
-            if is_ended(task) or task.status.state < types.TASK_STATE_ASSIGNED or not _is_up(self.after, task.node_id):
+            if (
+                is_ended(task)
+                or task.status.state < types.TASK_STATE_ASSIGNED
+                or not _exists_and_is_not_down(self.after, task.node_id)
+            ):
                 continue
             if not is_wanted(task):
                 yield self._change_to_set_task_state(task, types.TASK_STATE_SHUTDOWN)
@@ -187,7 +191,9 @@ class Simulation:
         The target reports a complete copy. The source reports that it has compared that copy without a failure."""
         for volume in self.after.table(kinds.VOLUME):
             name, home = volume.spec.name, volume.home
-            if not _is_up(self.after, home.next_node_id) or not _is_up(self.after, home.node_id):
+            if not _exists_and_is_not_down(self.after, home.next_node_id) or not _exists_and_is_not_down(
+                self.after, home.node_id
+            ):
                 continue
             held = types.HeldVolume(name=name, volume_id=volume.id, generation=home.generation)
             held.contents_at.CopyFrom(timestamp(self.now))
@@ -213,7 +219,7 @@ class Simulation:
             return [Update(target), Update(sender)]
         return []
 
-    def _fail_tasks_with_leases(self) -> Iterator[Change]:
+    def _changes_to_fail_tasks_needing_leader(self) -> Iterator[Change]:
         """Yields the changes that mark as failed each task that needs a lease, the leader's expiring permission to run.
 
         Without a leader, agents stop the tasks that must never run twice, and those whose volumes could fail over."""

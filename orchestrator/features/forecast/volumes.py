@@ -22,7 +22,7 @@ from orchestrator.core.queries.advice import node_reference, origin_of_settings
 from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.members import cluster_members_of
-from orchestrator.core.volumes.node_data import NodeData, data_of_node
+from orchestrator.core.volumes.node_data import NodeData, data_lost_with_node
 from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
     best_reachable_copy,
@@ -44,7 +44,7 @@ MORE_MANAGERS = "add managers, so that a majority is left: " + swarmctl("node pr
 def data_on_lost_nodes(simulation: Simulation) -> list[NodeData]:
     """The volumes and host directories on the lost nodes."""
     lost = (simulation.before.nodes[node_id] for node_id in sorted(simulation.node_ids) if simulation.is_lost(node_id))
-    return [each for node in lost for each in data_of_node(simulation.before, node)]
+    return [each for node in lost for each in data_lost_with_node(simulation.before, node)]
 
 
 def data_effects(simulation: Simulation, found: Sequence[NodeData]) -> list[Effect]:
@@ -84,7 +84,7 @@ def _data_effect(simulation: Simulation, data: NodeData) -> Effect:
 def _volume_effect(simulation: Simulation, name: str, node_id: str) -> Effect:
     after, volume = simulation.after, stored_volume_or_placeholder(simulation.after, name)
     effect = Effect(
-        type="volume", name=name, outcome=NEEDS_PERSON, advice=_advice_to_enable_failover(simulation, volume)
+        type="volume", name=name, outcome=NEEDS_PERSON, advice=_advice_to_enable_or_repair_failover(simulation, volume)
     )
     before = stored_volume_or_placeholder(simulation.before, name)
     is_backup_lost = volume.backup.node_id == node_id and left_behind(volume, "another node") is not None
@@ -116,7 +116,7 @@ def _volume_effect(simulation: Simulation, name: str, node_id: str) -> Effect:
         _record_lost_writes(simulation, effect, volume.backup.contents_at)
     else:
         effect.reason = "no known copy or backup of it would be left"
-    effect.is_routine |= _awaits_first_copy(simulation, before)
+    effect.is_routine |= _awaits_first_failover_copy_on_time(simulation, before)
     return effect
 
 
@@ -136,18 +136,18 @@ def _record_writes_missing_from_copy(
     _record_lost_writes(simulation, effect, contents_at)
     report = volume_report_of(simulation.before.nodes.get(volume.home.node_id), volume)
     interval = max(seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, seconds_of(report.shortest_interval))
-    if _is_being_copied(simulation, volume) and effect.lost_seconds <= REPORT_INTERVAL + 2 * interval:
+    if _is_copying_enabled_and_working(simulation, volume) and effect.lost_seconds <= REPORT_INTERVAL + 2 * interval:
         effect.lost_seconds = math.ceil(interval)
 
 
-def _is_being_copied(simulation: Simulation, volume: types.Volume) -> bool:
+def _is_copying_enabled_and_working(simulation: Simulation, volume: types.Volume) -> bool:
     """Whether the volume's primary node makes copies, and reports no failure."""
     if not volume.spec.copies.count or is_primary_lost(simulation.before, volume):
         return False
     return not volume_report_of(simulation.before.nodes[volume.home.node_id], volume).problem
 
 
-def _awaits_first_copy(simulation: Simulation, volume: types.Volume) -> bool:
+def _awaits_first_failover_copy_on_time(simulation: Simulation, volume: types.Volume) -> bool:
     """Whether the volume will fail over once its first copy is complete, and that copy is not late yet."""
     if (
         not simulation.has_quorum
@@ -156,7 +156,7 @@ def _awaits_first_copy(simulation: Simulation, volume: types.Volume) -> bool:
     ):
         return False
     is_new = simulation.began - seconds_of(volume.home.since) <= max_recent_copy_age(volume)
-    return is_new and bool(volume.copies) and _is_being_copied(simulation, volume)
+    return is_new and bool(volume.copies) and _is_copying_enabled_and_working(simulation, volume)
 
 
 def _checksum_warning(simulation: Simulation, comparison: types.CopyComparison) -> str:
@@ -189,19 +189,19 @@ def _advice_to_fail_over_together(simulation: Simulation, volume: types.Volume, 
             command = swarmctl("volume update --before {} --after {} {}", "", "", each.spec.name)
             command = origin_of_settings(before, each.spec.labels).lasting(command)
             return f"remove the --before and --after commands, so that both are copied at one instant: {command}"
-    return _advice_to_enable_failover(simulation, ahead)
+    return _advice_to_enable_or_repair_failover(simulation, ahead)
 
 
 def _may_copy_be_newer_than_backup(simulation: Simulation, volume: types.Volume, copy: CompleteCopy) -> bool:
     """Whether the copy may be newer than the backup by now, although its report says otherwise.
 
     A newer backup prevents a failover. But nodes report their copies up to two minutes late."""
-    is_copied = _is_being_copied(simulation, volume)
+    is_copied = _is_copying_enabled_and_working(simulation, volume)
     is_behind = copy.held.contents_at.ToNanoseconds() <= volume.backup.contents_at.ToNanoseconds()
     return is_copied and is_behind and simulation.has_quorum and volume.spec.copies.HasField("failover")
 
 
-def _advice_to_enable_failover(simulation: Simulation, volume: types.Volume) -> str:
+def _advice_to_enable_or_repair_failover(simulation: Simulation, volume: types.Volume) -> str:
     name, copies = volume.spec.name, volume.spec.copies
     if not copies.count or not copies.HasField("failover"):
         return command_to_set_copies(simulation.after, volume, copies.count or 1, failover="30s")

@@ -17,7 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from swarm.v1.acme_pb2 import Issued
 from swarm.v1.types_pb2 import SiteKeys
 
-from orchestrator.core.identity.authority import CA_VALIDITY, DAY, begin_certificate, key_pem
+from orchestrator.core.identity.authority import CA_VALIDITY, DAY, key_pem, new_certificate_builder
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
@@ -26,7 +26,7 @@ VALIDITY = 90 * DAY
 _SITE = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "swarm site")])
 
 
-def create_missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
+def changes_to_create_missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
     """Returns the change that stores a new internal CA and ACME account key, or no change if the swarm has that CA."""
     cluster = require_cluster(snapshot)
     if cluster.site_keys.ca_pem:
@@ -34,7 +34,7 @@ def create_missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
     key, account = _new_key(), _new_key()
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Internal CA of swarm {cluster.id}")])
     certificate = (
-        begin_certificate(name, name, key.public_key(), now, now + CA_VALIDITY, is_ca=True, path_length=0)
+        new_certificate_builder(name, name, key.public_key(), now, now + CA_VALIDITY, is_ca=True, path_length=0)
     ).sign(key, hashes.SHA256())
     changed = copy_of(cluster)
     changed.site_keys.ca_pem = certificate.public_bytes(serialization.Encoding.PEM)
@@ -53,7 +53,7 @@ def issue_certificates(keys: SiteKeys, domains: Iterable[str], now: float) -> di
     for domain in domains:
         key = _new_key()
         certificate = (
-            begin_certificate(_SITE, ca.subject, key.public_key(), now, now + VALIDITY, is_ca=False)
+            new_certificate_builder(_SITE, ca.subject, key.public_key(), now, now + VALIDITY, is_ca=False)
             .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
             .add_extension(x509.SubjectAlternativeName([x509.DNSName(domain)]), critical=False)

@@ -79,7 +79,7 @@ class CertificateKeeper:
         with self.store.changes(kinds.CLUSTER, kinds.SERVICE, kinds.SECRET, kinds.SITE_CERTIFICATE) as watch:
             async with asyncio.TaskGroup() as group:
                 while True:
-                    await self._retry_write(self._store_changes_without_acme)
+                    await self._retry_write(self._create_ca_and_reconcile_certificates)
                     ordering = {domain: task for domain, task in ordering.items() if not task.done()}
                     due = orders.due_domains(self.store.snapshot(), checked, ordering, self.clock.wall())
                     if due.checks and (checking is None or checking.done()):
@@ -116,18 +116,20 @@ class CertificateKeeper:
                 log.warning("could not store the certificates of routes, and will retry: %s", error)
                 await asyncio.sleep(WRITE_DELAY)
 
-    async def _store_changes_without_acme(self) -> None:
+    async def _create_ca_and_reconcile_certificates(self) -> None:
         """Creates the internal CA if it is missing, and stores the certificate changes that need no ACME authority.
 
         A swarm that never had a route gets no keys."""
         snapshot = self.store.snapshot()
         if services_with_routes(snapshot) or snapshot.table(kinds.SITE_CERTIFICATE):
-            await self.transactions.update(lambda newest: internal_ca.create_missing_keys(newest, self.clock.wall()))
+            await self.transactions.update(
+                lambda newest: internal_ca.changes_to_create_missing_keys(newest, self.clock.wall())
+            )
             await self.transactions.commit_in_parts(
-                await asyncio.to_thread(self._decide_changes_without_acme, self.store.snapshot())
+                await asyncio.to_thread(self._decide_certificate_changes, self.store.snapshot())
             )
 
-    def _decide_changes_without_acme(self, snapshot: Snapshot) -> list[Change]:
+    def _decide_certificate_changes(self, snapshot: Snapshot) -> list[Change]:
         now = self.clock.wall()
         sign = partial(internal_ca.issue_certificates, require_cluster(snapshot).site_keys, now=now)
         return reconcile_certificates(snapshot, self._directory_url(snapshot), now, sign=sign, ids=self.ids)

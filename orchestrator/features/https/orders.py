@@ -112,11 +112,11 @@ def _may_order_despite_failed_check(certificate: SiteCertificate, now: float) ->
 
 
 def _next_order_time(certificate: SiteCertificate) -> float:
-    renew_at = seconds_of(certificate.renew_at) if _is_renewal(certificate) else 0.0
+    renew_at = seconds_of(certificate.renew_at) if _is_signed_by_wanted_issuer(certificate) else 0.0
     return max(renew_at, seconds_of(certificate.retry_at))
 
 
-def _is_renewal(certificate: SiteCertificate) -> bool:
+def _is_signed_by_wanted_issuer(certificate: SiteCertificate) -> bool:
     return certificate.issuer == certificate.wanted_issuer
 
 
@@ -133,14 +133,14 @@ def record_check_result(certificate: SiteCertificate, result: AcmeResult, now: f
         certificate.unchecked_address = result.unchecked_address
         if is_mended and certificate.HasField("failure"):  # the same fault may have failed the last order
             reset_backoff(certificate, now)
-    if _is_renewal(certificate) and 0 < result.renew < seconds_of(certificate.renew_at):
+    if _is_signed_by_wanted_issuer(certificate) and 0 < result.renew < seconds_of(certificate.renew_at):
         certificate.renew_at.CopyFrom(timestamp(result.renew))
 
 
 def try_to_begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: float) -> bool:
     """Records a new order in `certificate`. If that would exceed a rate limit, records the delay instead and returns
     False."""
-    order = SiteOrder(at=timestamp(now), renewal=_is_renewal(certificate))
+    order = SiteOrder(at=timestamp(now), renewal=_is_signed_by_wanted_issuer(certificate))
     until, limit = _rate_limited_until(snapshot, certificate, order)
     if until > now:
         problem = f"Let's Encrypt allows only {limit}"

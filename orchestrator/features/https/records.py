@@ -32,7 +32,7 @@ TIMEOUT = 3.0  # seconds for a check
 RESULTS_TO_DECIDE = 3  # equal results in a row that decide
 REFRESH_PERIOD, RETRY_PERIOD = 600.0, 60.0  # seconds between two updates with the same addresses
 
-type Results = Mapping[str, Sequence[bool]]  # of the last checks, by address
+type HealthCheckHistory = Mapping[str, Sequence[bool]]  # of the last checks, by address
 
 
 def managed_dns_names(snapshot: Snapshot) -> Sequence[str]:
@@ -44,7 +44,7 @@ def managed_dns_names(snapshot: Snapshot) -> Sequence[str]:
     return () if cluster is None or is_on_standby(cluster) else cluster.spec.proxy.dns_names
 
 
-def desired_records(names: Sequence[str], results: Results, known: Collection[str]) -> ProxyRecords:
+def desired_records(names: Sequence[str], results: HealthCheckHistory, known: Collection[str]) -> ProxyRecords:
     """Decides which addresses the DNS records should have, and which they should lose.
 
     `results` has the last health checks by proxy address. `known` has the addresses of current and recently removed
@@ -84,7 +84,7 @@ class DnsRecordKeeper:
 
     async def run(self) -> None:
         """Checks the proxies and updates the records regularly, until cancelled."""
-        results: Results = {}
+        results: HealthCheckHistory = {}
         known: set[str] = set()  # also of removed nodes, until their records are gone
         sent, due_at = AcmeJob(), 0.0
         self.problems.clear()
@@ -98,7 +98,9 @@ class DnsRecordKeeper:
             current = {address for node in snapshot.nodes for address in public_addresses(node)}
             known |= current
             job = _new_dns_job(snapshot, desired_records(names, results, known))
-            if not job.records.healthy or (_is_covered_by_last_update(job, sent) and self.clock.monotonic() < due_at):
+            if not job.records.healthy or (
+                _was_requested_by_last_update(job, sent) and self.clock.monotonic() < due_at
+            ):
                 continue
             await self._update_records(job)
             sent, due_at = job, self.clock.monotonic() + (RETRY_PERIOD if self.problems else REFRESH_PERIOD)
@@ -107,7 +109,7 @@ class DnsRecordKeeper:
                 families = {ip_address(address).version for address in job.records.healthy}
                 known = current | {address for address in known if ip_address(address).version not in families}
 
-    async def _check_proxies(self, before: Results) -> Results:
+    async def _check_proxies(self, before: HealthCheckHistory) -> HealthCheckHistory:
         """Checks each proxy once. Returns the latest results for each address, including those from `before`."""
         snapshot = self.store.snapshot()
         if not managed_dns_names(snapshot):
@@ -139,7 +141,7 @@ def _new_dns_job(snapshot: Snapshot, records: ProxyRecords) -> AcmeJob:
     return AcmeJob(spec=acme_spec(snapshot), dns_settings=secret.spec.data if secret else b"", records=records)
 
 
-def _is_covered_by_last_update(job: AcmeJob, sent: AcmeJob) -> bool:
+def _was_requested_by_last_update(job: AcmeJob, sent: AcmeJob) -> bool:
     """Whether the last update, `sent`, already asked the DNS provider for every change that `job` asks for.
 
     `job` may list fewer addresses than `sent`, so that a single failed health check causes no call to the provider."""

@@ -14,7 +14,7 @@ from orchestrator.core.identity.authority import DAY
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.https.issuers import INTERNAL, issuer_host
 from orchestrator.features.https.orders import DEAD_ADDRESS, DNS_RECORD, ORDER_FAILED, certificate_in_use
-from orchestrator.features.https.upkeep import RATE_LIMIT, certificate_routes
+from orchestrator.features.https.upkeep import RATE_LIMIT, certificate_route_by_domain
 
 VALID, PENDING, FAILING, EXPIRING, EXPIRED = "valid", "pending", "failing", "expiring", "expired"
 EXPIRES_SOON = 14 * DAY
@@ -43,7 +43,7 @@ def certificate_state(snapshot: Snapshot, route: Route, now: float) -> Certifica
 
 def certificate_states(snapshot: Snapshot, now: float) -> list[CertificateState]:
     """Returns the state of each certificate that a route uses, sorted by name."""
-    routes = certificate_routes(snapshot)
+    routes = certificate_route_by_domain(snapshot)
     states = {state.name: state for state in (certificate_state(snapshot, route, now) for route in routes.values())}
     return [states[name] for name in sorted(states)]
 

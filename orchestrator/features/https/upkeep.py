@@ -46,16 +46,16 @@ def reconcile_certificates(
         changed = copy_of(stored) if stored else SiteCertificate(id=ids(), spec=SiteCertificateSpec(name=domain))
         if domain in issued:
             install_certificate(changed, issued[domain], INTERNAL, now)
-        _mark_in_use(changed, issuer, settings, now)
+        _mark_in_use_and_set_issuer(changed, issuer, settings, now)
         if changed != stored:
             changes.append(Update(changed) if stored else Create(changed))
     for stored in table:
         if stored.spec.name not in wanted:
-            changes += _retire_certificate(stored, now)
+            changes += _changes_for_unneeded_certificate(stored, now)
     return changes
 
 
-def _mark_in_use(certificate: SiteCertificate, issuer: str, settings_digest: str, now: float) -> None:
+def _mark_in_use_and_set_issuer(certificate: SiteCertificate, issuer: str, settings_digest: str, now: float) -> None:
     """Records that a route needs the certificate, and that `issuer` should sign it.
 
     If the issuer has changed, the recorded problems and orders are cleared. If the ACME settings have changed, the backoff
@@ -69,7 +69,7 @@ def _mark_in_use(certificate: SiteCertificate, issuer: str, settings_digest: str
     certificate.wanted_issuer, certificate.in_use = issuer, True
 
 
-def _retire_certificate(stored: SiteCertificate, now: float) -> list[Change]:
+def _changes_for_unneeded_certificate(stored: SiteCertificate, now: float) -> list[Change]:
     """Marks a certificate that no route needs as unused. Removes it once it has expired, or at once for a `.invalid`
     domain, which is only for tests."""
     if seconds_of(stored.expires_at) <= now or stored.spec.name.endswith(THROWAWAY_ENDING):
@@ -89,7 +89,7 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
     the authority's rate limits."""
     routed = {
         domain: INTERNAL if route.issuer == ROUTE_ISSUER_INTERNAL else default_issuer(domain, directory)
-        for domain, route in certificate_routes(snapshot).items()
+        for domain, route in certificate_route_by_domain(snapshot).items()
         if not route.certificate.name
     }
     if dns_secret(snapshot) is None:
@@ -111,7 +111,7 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
     return wanted
 
 
-def certificate_routes(snapshot: Snapshot) -> dict[str, Route]:
+def certificate_route_by_domain(snapshot: Snapshot) -> dict[str, Route]:
     """Maps each domain to the one of its routes whose certificate settings apply.
 
     A route that names a certificate or an issuer wins over the others."""

@@ -126,7 +126,9 @@ class Notifier:
             self.observer.undelivered = {each.team: each.failure for each in receivers.values() if each.failure}
             await rounds.wait()
             owners = _owners_with_webhooks(self.store.snapshot())
-            receivers = {team: self._receiver_for(team, owner, receivers.get(team)) for team, owner in owners.items()}
+            receivers = {
+                team: self._reuse_or_create_receiver(team, owner, receivers.get(team)) for team, owner in owners.items()
+            }
             if due := [each for each in receivers.values() if each.due_at <= self.clock.monotonic()]:
                 findings = await self.observer.findings()
                 async with asyncio.TaskGroup() as group:
@@ -139,7 +141,7 @@ class Notifier:
         It sleeps while no object of these kinds (cluster, team) has a webhook."""
         return Rounds(self.store, owners, lambda owner: owner.notifications.url, CHECK_INTERVAL, self.pause)
 
-    def _receiver_for(self, team: str, owner: Owner, before: _Receiver | None) -> _Receiver:
+    def _reuse_or_create_receiver(self, team: str, owner: Owner, before: _Receiver | None) -> _Receiver:
         stored = owner.notifications
         if before is not None and before.url == stored.url:
             return before
@@ -201,7 +203,7 @@ class Notifier:
 
     # ------------------------------------------------------------------------------------------ on every manager
 
-    async def watch_leader(self, node_id: str) -> None:
+    async def report_leader_loss_and_return(self, node_id: str) -> None:
         """Notifies the webhook when the swarm has lost its leader, and when it has one again. Runs until cancelled.
 
         Of the managers that reach each other, only the one with the lowest node id reports the loss."""
@@ -214,7 +216,7 @@ class Notifier:
                 since = now
             if cluster is None or not _can_notify(cluster) or bool(status.leader_id) != reported:
                 continue
-            if not reported and (now - since < LEADERLESS_DELAY or not _should_report_lost_leader(status, node_id)):
+            if not reported and (now - since < LEADERLESS_DELAY or not _is_first_reachable_voter(status, node_id)):
                 continue
             text = "🟢 resolved: the managers have a leader again" if reported else _no_leader_text(status)
             try:
@@ -253,7 +255,7 @@ def _can_notify(cluster: types.Cluster) -> bool:
     return bool(cluster.notifications.url) and not is_on_standby(cluster)
 
 
-def _should_report_lost_leader(status: ConsensusStatus, node_id: str) -> bool:
+def _is_first_reachable_voter(status: ConsensusStatus, node_id: str) -> bool:
     reached = [each.member.node_id for each in status.members if each.reachable and not each.learner]
     return node_id == min(reached, default="")
 

@@ -11,7 +11,7 @@ from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.stacks_pb2 import StackRequest as Request
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.store import Change, Snapshot, copy_of, kinds, merge_changes
 from orchestrator.core.teams.sources import user_name_of_source
@@ -33,7 +33,7 @@ def migrate_requests(snapshot: Snapshot, name: str, now: float, ids: IdSource) -
     """The changes that migrate a stack's requests and its source.
 
     They are one transaction, because the source's deployments name the requests."""
-    stack, stored_source = copy_of(stack_named(snapshot, name)), snapshot.table(kinds.SOURCE).by_name(name)
+    stack, stored_source = copy_of(stored_stack_or_empty(snapshot, name)), snapshot.table(kinds.SOURCE).by_name(name)
     requests, source = list(copy_of(stack).requests), copy_of(stored_source or Source())
     _complete(snapshot, name, requests, source)
     for request in requests:

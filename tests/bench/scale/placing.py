@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers import ControlCore
 from orchestrator.core.services.changes import create_service
 from orchestrator.core.store import Create, SetTaskStatus, Snapshot
-from orchestrator.core.store.collector import gc_paused
+from orchestrator.core.store.collector import gc_paused_then_frozen
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 
 NODES = 5_000
@@ -54,7 +54,7 @@ class Leader:
 
 def decide_alone(tasks):
     """Tasks that are placed per second of CPU time, and the seconds to replace one that failed."""
-    with gc_paused():  # managers keep the garbage collector away from their store, too
+    with gc_paused_then_frozen():  # managers keep the garbage collector away from their store, too
         leader = Leader(NODES)
         leader.deciding = 0.0
         leader.create("web", tasks)

@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import Node, ReadBack
 
 from orchestrator.backups import read_back, scheduled
 from orchestrator.core.store import Update, copy_of
-from orchestrator.core.volumes.backups.dates import last_complete_backup_at
+from orchestrator.core.volumes.backups.dates import last_backup_with_all_images_at
 from orchestrator.core.volumes.backups.schedule import RETRY
 from orchestrator.features.findings.storage.backups import LATE, backup_ages
 from tests.support.simulations.advice.cases import advised, follows, found, lose, opened
@@ -205,7 +205,7 @@ def test_a_plan_of_the_previous_release_gets_a_complete_backup_at_once(
     cluster = copy_of(world.snapshot.cluster)
     assert has_images(cluster.spec.backups) and not cluster.spec.backups.images
     cluster.backup.ClearField("complete_at")
-    assert not last_complete_backup_at(cluster.backup, world.now)
+    assert not last_backup_with_all_images_at(cluster.backup, world.now)
     world._api([Update(cluster)])
     world.run(30)
     assert len(world.requests) == 2 and last_complete(world)

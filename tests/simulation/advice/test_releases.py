@@ -8,7 +8,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.features.findings import Observed, all_findings
-from orchestrator.features.findings.cluster.nodes import times_of_recent_node_failures
+from orchestrator.features.findings.cluster.nodes import times_when_nodes_recently_went_down
 from orchestrator.features.findings.finding import FailingService, RequestCounts
 from orchestrator.features.notifications import messages
 from orchestrator.features.notifications.settling import ProblemChanges
@@ -39,7 +39,10 @@ def errors(world: DataWorld, since: float = 0.0, **observed: object) -> Finding:
     requests = RequestCounts(44, 44, 0, frozenset(), is_silent=False)
     failing = {world.service("web").id: FailingService(since or world.now, world.now, requests, is_mostly=True)}
     seen = Observed(
-        managers(), failing=failing, lost_at=times_of_recent_node_failures(world.store.history, world.now), **observed
+        managers(),
+        failing=failing,
+        lost_at=times_when_nodes_recently_went_down(world.store.history, world.now),
+        **observed,
     )
     (found,) = (each for each in all_findings(world.snapshot, seen, world.now) if each.kind == "server-errors")
     return found

@@ -14,7 +14,7 @@ from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.types_pb2 import Node, VolumeSpec
 
 from orchestrator.cli.commands.stack.files import reported_problems, stack_of_text, user_files
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.volumes.usage import tasks_by_node_and_volume
 from orchestrator.features.delivery.clones.keeping import OnProgress
@@ -67,7 +67,7 @@ def preview(world: CloneWorld, stack: Stack, original: str) -> list[stacks.Stack
     world.submit(stack, stack.name, copy=stacks.StackCopy(source=original))
     world.run(30)
     assert has_served(release := world.snapshot.releases.of_stack(stack.name)[-1]), release
-    volumes = list(stack_named(world.snapshot, stack.name).copy.volumes)
+    volumes = list(stored_stack_or_empty(world.snapshot, stack.name).copy.volumes)
     assert {(each.node_id, each.name) for each in volumes} <= tasks_by_node_and_volume(world.snapshot).keys()
     return volumes
 
@@ -115,7 +115,7 @@ def test_names_of_any_length_get_their_data(tmp_path: Path, original: str, name:
     assert mounts(name) == first
 
     begun = world.submit(files(original, "old"), original, rehearse=stacks.RehearsalSpec(only=True))
-    assert len(stack_named(world.snapshot, begun.rehearsal.copy).copy.volumes) == 3
+    assert len(stored_stack_or_empty(world.snapshot, begun.rehearsal.copy).copy.volumes) == 3
 
 
 class FreezingWorld(CloneWorld):
@@ -182,9 +182,9 @@ def test_a_stack_with_a_long_name_expires_with_the_volume_of_its_path(tmp_path: 
         world.run(20)
     (web,) = services_of(world.snapshot, name)
     volumes = [VolumeSpec(name=each.source, labels=each.volume.spec.labels) for each in volume_mounts(web.spec.task)]
-    assert [owns_volume(stack_named(world.snapshot, name), each) for each in volumes] == [True, True]
+    assert [owns_volume(stored_stack_or_empty(world.snapshot, name), each) for each in volumes] == [True, True]
     world.run(60)
-    assert not services_of(world.snapshot, name) and not stack_named(world.snapshot, name).id
+    assert not services_of(world.snapshot, name) and not stored_stack_or_empty(world.snapshot, name).id
 
 
 @pytest.mark.slow
@@ -193,10 +193,12 @@ def test_an_expired_stack_knows_its_volumes_without_their_labels() -> None:
     world.submit(stack_of_text(MEMBERS % ("pr", 1, "pr_data")), "pr", expires=duration(60))
     world.run(10)
     marked = world.snapshot.with_changes(
-        next_removal_changes(world.snapshot, stack_named(world.snapshot, "pr"), 0, str)
+        next_removal_changes(world.snapshot, stored_stack_or_empty(world.snapshot, "pr"), 0, str)
     )
     names = ["pr_data", "pr_data.before-2026-01-02T030405", "pr_data.old", "pr_other_data"]
-    assert [name for name in names if owns_volume(stack_named(marked, "pr"), VolumeSpec(name=name))] == names[:2]
+    assert [name for name in names if owns_volume(stored_stack_or_empty(marked, "pr"), VolumeSpec(name=name))] == names[
+        :2
+    ]
 
 
 @pytest.mark.parametrize("source", ["pr_db-{{.Task.Slot}}", "{{.Service.Name}}-{{.Task.Slot}}"])
@@ -206,7 +208,9 @@ def test_an_expired_stack_knows_the_volumes_of_its_replicas(source: str) -> None
     world.submit(stack, "pr", expires=duration(60))
     world.run(10)
     marked = world.snapshot.with_changes(
-        next_removal_changes(world.snapshot, stack_named(world.snapshot, "pr"), 0, str)
+        next_removal_changes(world.snapshot, stored_stack_or_empty(world.snapshot, "pr"), 0, str)
     )
     names = [f"{stack.services[0].name}-{end}" for end in ("12", "1.before-2026-01-02T030405", "x", "1-other")]
-    assert [name for name in names if owns_volume(stack_named(marked, "pr"), VolumeSpec(name=name))] == names[:2]
+    assert [name for name in names if owns_volume(stored_stack_or_empty(marked, "pr"), VolumeSpec(name=name))] == names[
+        :2
+    ]

@@ -7,7 +7,7 @@ from swarm.rules.feature_levels import CLEANUP_LABEL
 
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.stacks.clones import without_alerts_of_clones
-from orchestrator.features.findings.stacks.releases import release_findings
+from orchestrator.features.findings.stacks.releases import jobs_blocking_release_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.model import Stack
 from tests.support.simulations.control_plane.clones import CloneWorld, preview, release, serving, with_database
@@ -88,7 +88,7 @@ def test_a_broken_preview_raises_no_alert(world: CloneWorld) -> None:
     preview(world, with_database("B", web="bad"))
     world.submit(with_database("B", web="bad"))
     world.run(60)
-    found = [*service_findings(world.snapshot, world.now), *release_findings(world.snapshot, world.now)]
+    found = [*service_findings(world.snapshot, world.now), *jobs_blocking_release_findings(world.snapshot, world.now)]
     shown = list(without_alerts_of_clones(world.snapshot, found))
     assert "pr_web" in [each.name for each in shown]
     assert {each.name.partition("_")[0] for each in shown if not each.note} == {"shop"}

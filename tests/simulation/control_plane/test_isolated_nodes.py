@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_STATE_FAILED, RELEASE_STATE_ROLLED_BACK
 
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.queries.clones import closed_egress
+from orchestrator.core.queries.clones import deny_all_egress
 from orchestrator.core.services.resuming import restart_updates_after_isolation
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.stacks.unfinished import unfinished_restore_or_deploy_findings
@@ -51,7 +51,7 @@ def spec_with(replicas: int, task: dict[str, Any]) -> types.ServiceSpec:
 
 
 def closed_by_node(world: World, service_id: str) -> dict[str, bool]:
-    return {task.node_id: task.team_limits.egress == closed_egress() for task in world.serving(service_id)}
+    return {task.node_id: task.team_limits.egress == deny_all_egress() for task in world.serving(service_id)}
 
 
 def test_tasks_on_new_nodes_are_closed_and_open_without_a_restart() -> None:

@@ -13,12 +13,12 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.core.controllers.progress import measure_rollout
 from orchestrator.core.queries.roles import is_database, role_of
-from orchestrator.core.services.databases import may_current_revision_have_written
+from orchestrator.core.services.databases import may_current_revision_be_last_writer
 from orchestrator.core.services.upgrades import DataSettings
 from orchestrator.core.services.verdicts import success_by_revision
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.delivery.releases import runner
-from orchestrator.features.findings.stacks.releases import release_findings
+from orchestrator.features.findings.stacks.releases import jobs_blocking_release_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served, is_finished
@@ -34,7 +34,7 @@ def world() -> DataWorld:
 
 
 def findings(world: DataWorld) -> list:
-    return [*service_findings(world.snapshot, world.now), *release_findings(world.snapshot, world.now)]
+    return [*service_findings(world.snapshot, world.now), *jobs_blocking_release_findings(world.snapshot, world.now)]
 
 
 def follow_advice(world: DataWorld, kind: str) -> list[str]:
@@ -222,7 +222,7 @@ def test_a_later_restart_of_an_old_replica_hides_no_conversion(world: DataWorld)
     world.release_of(forum("A", db="db:2"))
     old.id, old.slot, old.meta.created_index = "other", 2, world.snapshot.index + 1
     del old.attachments[:]
-    assert may_current_revision_have_written(world.snapshot.with_changes([Create(old)]), world.service("db"))
+    assert may_current_revision_be_last_writer(world.snapshot.with_changes([Create(old)]), world.service("db"))
 
 
 def test_a_database_goes_back_if_only_its_settings_changed(world: DataWorld) -> None:

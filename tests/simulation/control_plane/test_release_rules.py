@@ -11,7 +11,7 @@ from swarm.v1.sources_pb2 import SourceDeployment
 from swarm.v1.stacks_pb2 import RehearsalSpec, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.services.requested_rollbacks import roll_back_service
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.delivery.releases.options import ReleaseOptions
@@ -371,7 +371,7 @@ def test_a_request_keeps_its_outcome_when_its_rehearsal_is_forgotten(world) -> N
         world.submit(files(f"C{number}"), rehearse=RehearsalSpec())
     world.ask(roll_back, 1)
     assert world.stages() == ["served", *["superseded"] * 7, "waiting", "served"]
-    stored = stack_named(world.snapshot, "shop").requests
+    stored = stored_stack_or_empty(world.snapshot, "shop").requests
     assert [bool(each.base) for each in stored] == [False] * 8 + [True, False]
     assert (
         stored[-1].stage == stacks.StackRequest.STAGE_SERVED and len(world.snapshot.releases.rehearsals_of("shop")) < 8
@@ -397,7 +397,7 @@ def with_policy_of(author: str, owner: str, *, has_author: bool) -> RequestWorld
         world.submit(files("B"), policy=CHECKED)
     world.until_quiet()
     if not has_author:
-        stack = copy_of(stack_named(world.snapshot, "shop"))
+        stack = copy_of(stored_stack_or_empty(world.snapshot, "shop"))
         stack.policy.checks[0].ClearField("author")
         world._api([Update(stack)])
     return world
@@ -436,4 +436,4 @@ def test_an_administrator_takes_over_an_old_check_by_deploying_it() -> None:
     world = with_policy_of("member", "team", has_author=False)
     report = rehearsal_with_bind_mount(world, policy=CHECKED)
     assert has_served(report), report.error
-    assert stack_named(world.snapshot, "shop").policy.checks[0].HasField("author")
+    assert stored_stack_or_empty(world.snapshot, "shop").policy.checks[0].HasField("author")

@@ -12,10 +12,10 @@ from swarm.v1.stacks_pb2 import RehearsalSpec, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, RouteCheck
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.features.delivery.releases.contents import objects_changed_since_last_push
+from orchestrator.features.delivery.releases.contents import objects_differing_from_deployed_commit
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
 from orchestrator.features.delivery.requests.approval import approve
@@ -89,7 +89,7 @@ def test_a_rollback_after_a_failed_rehearsal_keeps_the_good_release(world: Reque
 def test_the_policy_comes_with_its_release_and_then_applies_to_requests_without_one(world: RequestWorld) -> None:
     world.submit(files("B", migrate="bad"), policy=POLICY)
     world.until_quiet()
-    assert not stack_named(world.snapshot, "shop").HasField("policy")
+    assert not stored_stack_or_empty(world.snapshot, "shop").HasField("policy")
     assert not world.submit(files("B"), policy=POLICY, no_rehearsal=True).HasField("rehearsal")
     world.finish()
     stored = copy_of(POLICY)
@@ -97,13 +97,13 @@ def test_the_policy_comes_with_its_release_and_then_applies_to_requests_without_
     assert world.submit(files("C")).rehearsal.spec.checks == stored.checks
     flags = RehearsalSpec(check_service="worker", check_command=["other"])
     assert world.submit(files("C"), rehearse=flags).rehearsal.spec == flags
-    assert stack_named(world.snapshot, "shop").policy == stored
+    assert stored_stack_or_empty(world.snapshot, "shop").policy == stored
 
 
 def test_a_preview_takes_neither_the_egress_nor_the_schedule_of_its_files(world: RequestWorld) -> None:
     policy = ReleasePolicy(rehearse=True, egress=["all"], prove_backups="@daily")
     world.submit(files("B"), "pr", copy={"source": "shop"}, policy=policy)
-    preview = stack_named(world.snapshot, "pr")
+    preview = stored_stack_or_empty(world.snapshot, "pr")
     assert not (preview.copy.egress or preview.HasField("policy") or preview.HasField("scheduled"))
 
 
@@ -148,10 +148,10 @@ def test_a_push_that_turns_rehearsals_off_waits(world: RequestWorld, version: st
         git.push(stack)
         world.until_quiet()
     assert (world.stages(), world.production()) == (["served", "waiting"], {"B"})
-    assert stack_named(world.snapshot, "shop").policy.rehearse and "turns rehearsals off" in git.newest.error
+    assert stored_stack_or_empty(world.snapshot, "shop").policy.rehearse and "turns rehearsals off" in git.newest.error
     world.ask(approve, 2)
     assert world.production() == {version} and git.newest.state == SourceDeployment.SERVED
-    assert not stack_named(world.snapshot, "shop").policy.rehearse
+    assert not stored_stack_or_empty(world.snapshot, "shop").policy.rehearse
 
 
 @pytest.mark.slow
@@ -231,14 +231,14 @@ def test_a_commit_is_served_only_while_it_runs(world: RequestWorld) -> None:
     world.until_quiet()
     world.submit(files("C"))
     world.until_quiet()
-    assert git.newest.state == SourceDeployment.SUPERSEDED and "web" in objects_changed_since_last_push(
+    assert git.newest.state == SourceDeployment.SUPERSEDED and "web" in objects_differing_from_deployed_commit(
         world.snapshot, git.source
     )
     world.ask(roll_back, 1)
     assert git.newest.state == SourceDeployment.ROLLED_BACK
     world.ask(roll_back, 2)
     assert git.newest.state == SourceDeployment.SERVED and not git.source.status.rolled_back
-    assert not list(objects_changed_since_last_push(world.snapshot, git.source))
+    assert not list(objects_differing_from_deployed_commit(world.snapshot, git.source))
 
 
 def test_the_cure_of_a_crashing_release_can_be_rehearsed() -> None:
@@ -324,7 +324,7 @@ def test_a_new_password_of_the_database_can_be_pushed(world: RequestWorld, rehea
     git.push(files("B"))
     world.until_quiet()
     assert [each.rehearsal.is_skipped for each in world.snapshot.releases.rehearsals_of("shop")] == [not rehearses]
-    policy = stack_named(world.snapshot, "shop").policy
+    policy = stored_stack_or_empty(world.snapshot, "shop").policy
     assert (
         policy.rehearse
         and [each.command for each in policy.checks] == [["check"]]

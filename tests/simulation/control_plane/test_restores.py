@@ -11,10 +11,10 @@ from swarm.v1.stacks_pb2 import StackRestore
 from orchestrator.api.restores import steps
 from orchestrator.api.restores.plan import plan_restore
 from orchestrator.core.controllers.expected_tasks import expected_task_count
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.features.delivery.releases.history import KEPT_RELEASES
-from orchestrator.features.findings.storage.backups import restore_findings
+from orchestrator.features.findings.storage.backups import stack_restore_findings
 from tests.support.simulations.control_plane.stacks import OWN, StackWorld
 
 
@@ -47,7 +47,7 @@ def test_the_release_of_a_set_outlives_the_history_and_returns_without_its_migra
     for number in range(KEPT_RELEASES + 1):
         world.release(f"B{number}")
     assert [each.number for each in world.releases][:2] == [1, 3]
-    stack = copy_of(stack_named(world.snapshot, "shop"))
+    stack = copy_of(stored_stack_or_empty(world.snapshot, "shop"))
     stack.restore.CopyFrom(plan_restore(world.snapshot, request))
     world._api([Update(stack)])
     tasks = {task.id for task in world.snapshot.tasks.of_service(world.service("migrate").id)}
@@ -57,7 +57,7 @@ def test_the_release_of_a_set_outlives_the_history_and_returns_without_its_migra
         lambda snapshot, stack: steps.return_to_release(snapshot, stack, world.now, world.new_id),
         steps.finish,
     ):
-        world._write(step(world.snapshot, stack_named(world.snapshot, "shop")))
+        world._write(step(world.snapshot, stored_stack_or_empty(world.snapshot, "shop")))
         world.run(60)
     assert world.versions() == {"A"} and len(world.task_ids("web")) == 2
     assert {task.id for task in world.snapshot.tasks.of_service(world.service("migrate").id)} <= tasks
@@ -68,7 +68,7 @@ def test_a_service_that_the_release_brings_back_waits_for_its_stopped_dependency
     world.release("B", extra="good")
     request = back_up(world)
     world.release("C")
-    stack = copy_of(stack_named(world.snapshot, "shop"))
+    stack = copy_of(stored_stack_or_empty(world.snapshot, "shop"))
     stack.restore.CopyFrom(plan_restore(world.snapshot, request))
     world._api([Update(stack)])
     for step in (
@@ -76,20 +76,20 @@ def test_a_service_that_the_release_brings_back_waits_for_its_stopped_dependency
         lambda _, stack: steps.begin_starting(stack),
         lambda snapshot, stack: steps.return_to_release(snapshot, stack, world.now, world.new_id),
     ):
-        world._write(step(world.snapshot, stack_named(world.snapshot, "shop")))
+        world._write(step(world.snapshot, stored_stack_or_empty(world.snapshot, "shop")))
         world.run(30)
-    assert steps.is_written(world.snapshot, stack_named(world.snapshot, "shop"))
-    world._write(steps.finish(world.snapshot, stack_named(world.snapshot, "shop")))
+    assert steps.is_written(world.snapshot, stored_stack_or_empty(world.snapshot, "shop"))
+    world._write(steps.finish(world.snapshot, stored_stack_or_empty(world.snapshot, "shop")))
     world.finish()
     assert world.versions() == {"B"} and world.task_ids("extra")
 
 
 def test_a_restore_says_that_the_stack_is_down_and_shortens_grace_periods(world: StackWorld) -> None:
     def shown() -> tuple[str, str]:
-        (found,) = restore_findings(world.snapshot)
+        (found,) = stack_restore_findings(world.snapshot)
         return found.severity, found.problem
 
-    stack = copy_of(stack_named(world.snapshot, "shop"))
+    stack = copy_of(stored_stack_or_empty(world.snapshot, "shop"))
     stack.restore.CopyFrom(plan_restore(world.snapshot, back_up(world)))
     stack.restore.id = "r1"
     world._api([Update(stack)])
@@ -137,6 +137,6 @@ def test_a_restore_waits_until_the_tasks_of_lost_nodes_are_marked_for_shutdown(w
     down = [copy_of(node) for node in world.snapshot.nodes]
     for node in down:
         node.status.state = types.NODE_STATE_DOWN
-    stack = stack_named(world.snapshot, "shop")
+    stack = stored_stack_or_empty(world.snapshot, "shop")
     (stops,) = steps.stop(world.snapshot, stack)
     assert not steps.have_stopped(world.snapshot.with_changes([*stops, *map(Update, down)]), stack)

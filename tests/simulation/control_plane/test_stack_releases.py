@@ -201,7 +201,7 @@ def test_failures_do_not_push_out_the_releases_that_served(world: StackWorld) ->
     for number in range(12):
         world.release(f"C{number}", worker="bad")
     files = world.snapshot.with_changes(
-        history.remove_unused_files_and_stacks(world.snapshot, world.now + history.STAGED_FILE_LIFETIME).changes
+        history.remove_unused_files_and_stack_records(world.snapshot, world.now + history.STAGED_FILE_LIFETIME).changes
     )
     assert len(world.releases) == history.KEPT_RELEASES + 2 and len(files.table(kinds.RELEASE_FILE)) == 7
     world.roll_back_stack(1)

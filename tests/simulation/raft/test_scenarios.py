@@ -228,7 +228,7 @@ def test_a_tick_waits_where_there_is_nothing_to_do_yet(monkeypatch: pytest.Monke
     one.core.set_commit_index(one.core.applied_index() + 1)
     monkeypatch.setattr(leader.core, "_is_ready_leader", lambda: False)
     leader.core.read(lambda _: None)
-    leader.core.set_next_heartbeat(leader.core.clock() + 1.0)
+    leader.core.set_next_heartbeat_time(leader.core.clock() + 1.0)
     for host in (leader, one):
         host.core.journal.sync()
         host.core.wait(0.1)

@@ -8,9 +8,9 @@ from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from orchestrator.core.raft.engine import prepare_library, use_library_clock
+from orchestrator.core.raft.engine import use_library_clock, verify_and_patch_library
 
-prepare_library()  # the library asks for the time where `use_library_clock` can answer
+verify_and_patch_library()  # the library asks for the time where `use_library_clock` can answer
 
 LEADER = 2
 

@@ -12,7 +12,7 @@ from orchestrator.core import store
 from orchestrator.core.objects import networks, plain
 from orchestrator.core.services import changes as services
 from orchestrator.core.services.closed_paths import close_protected_paths
-from orchestrator.core.services.routes import remove_routes_from_stack_siblings
+from orchestrator.core.services.routes import plan_route_removal_from_stack_siblings
 from orchestrator.core.store import kinds
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import Create, DropRoutes, Remove, StackPlan, Step, Update, Vacate, merged, plan
@@ -61,7 +61,9 @@ class Swarm:
     def execute(self, steps: Sequence[Step], *, compare: bool = True) -> None:
         for step in steps:
             if isinstance(step, Create | Update) and step.taken:
-                self.snapshot = self.snapshot.with_changes(remove_routes_from_stack_siblings(self.snapshot, step.spec))
+                self.snapshot = self.snapshot.with_changes(
+                    plan_route_removal_from_stack_siblings(self.snapshot, step.spec)
+                )
             changes = self._changes(step)
             if compare and isinstance(step, Update):
                 assert bool(changes) == step.is_change, f"the plan and the managers disagree about {step}"

@@ -11,7 +11,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Stack
 
-from agent.volumes.replication.reporting import sort_for_truncation
+from agent.volumes.replication.reporting import mark_left_behind_and_sort_volumes
 from orchestrator.api.volumes.moves import move_volume
 from orchestrator.cli import main
 from orchestrator.cli.commands.service.move import wait_for_services
@@ -103,7 +103,7 @@ def test_a_report_begins_with_moving_volumes_and_ends_with_leftovers() -> None:
     moving.home.next_node_id = "n2"
     report = holder("left", SNAPSHOT, "idle", "data").description
     report.contents.append(left)
-    sort_for_truncation(report, [moving])
+    mark_left_behind_and_sort_volumes(report, [moving])
     assert [each.name for each in report.used_volumes] == ["data", "idle", "left", SNAPSHOT]
 
 

@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.teams_pb2 import Team
 
-from orchestrator.core.objects.backups import check_secret_removal
+from orchestrator.core.objects.backups import check_secret_unused_by_backups
 from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.teams.admission import check_changes
 from orchestrator.core.volumes.patterns import apply_patterns
@@ -106,7 +106,7 @@ def test_the_secret_of_its_backups_stays() -> None:
     backed_up = pattern()
     backed_up.spec.backups.MergeFrom(types.BackupPlan(target="/backups", secret="key"))
     with pytest.raises(InUse, match=r"volume update 'user-\*' --backup-to none"):
-        check_secret_removal(world(backed_up), types.Secret(spec={"name": "key"}))
+        check_secret_unused_by_backups(world(backed_up), types.Secret(spec={"name": "key"}))
 
 
 @pytest.mark.parametrize(

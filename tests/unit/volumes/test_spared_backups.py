@@ -7,7 +7,7 @@ from swarm.v1.types_pb2 import BackupStatus, ReadBack
 
 from orchestrator.core.volumes.backups.read_back import PARTS, progress_after_result, store_verification_progress
 from orchestrator.core.volumes.backups.schedule import backups_exempt_from_retention
-from orchestrator.core.volumes.backups.spared import count_verified_part, record_backup_for_verification
+from orchestrator.core.volumes.backups.spared import record_backup_for_verification, record_part_result_for_candidate
 
 DAY = 24 * 3600
 
@@ -27,7 +27,7 @@ class Repository:
 
     def read(self, day: int, damage=ReadBack.DAMAGE_NONE, before: ReadBack | None = None) -> None:
         after = progress_after_result(self.progress(), damage, DAY, (day + 0.5) * DAY)
-        count_verified_part(after, before or self.progress())
+        record_part_result_for_candidate(after, before or self.progress())
         store_verification_progress(self.status, after)
 
     def run(self, first: int, last: int) -> Repository:

@@ -10,7 +10,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from agent.volumes.copies import VolumeMetadata, write_metadata
-from agent.volumes.replication.generations import superseded_name
+from agent.volumes.replication.generations import unused_name_for_replaced_files
 from agent.volumes.store import SwarmHooks
 from orchestrator.core.store import Create
 from tests.support.volumes.two_nodes import STANDALONE, Swarm, swarm
@@ -99,7 +99,7 @@ def test_rm_removes_what_the_primary_node_sends_until_it_has_stopped(swarm: Swar
 
 
 def test_only_rm_removes_contents_that_were_kept_aside(swarm: Swarm) -> None:
-    name = superseded_name(swarm.nodes["w1"], "data", 86400.0)
+    name = unused_name_for_replaced_files(swarm.nodes["w1"], "data", 86400.0)
     swarm.make("w1", name)
     assert f"swarmctl volume rm {name}" in swarm.run("volume", "prune", "--all", "--force").errors
     assert swarm.names() == [name]

@@ -340,7 +340,7 @@ def test_a_node_says_whether_a_subpath_has_files(swarm: Swarm) -> None:
     (volume / "full/file").write_text("a")
     (volume / "outside").symlink_to(volume.parent / "missing")
     subpaths = ("", "full", "full/file", "empty", "missing", "outside")
-    assert [each for each in subpaths if swarm.nodes["w1"].has_no_files("data", each)] == ["empty", "missing"]
+    assert [each for each in subpaths if swarm.nodes["w1"].is_local_and_empty("data", each)] == ["empty", "missing"]
 
 
 def test_the_list_shows_a_lost_primary_a_leftover_and_the_true_age_of_a_copy(swarm: Swarm) -> None:

@@ -42,7 +42,7 @@ class OldFilesComparison:
         OSError."""
         walk = PieceIterator(self.old, self._position or Piece())
         while batch := await in_own_thread(walk.next_batch, READ_TIMEOUT):
-            differing = await in_own_thread(lambda: self._first_differing_piece(batch), READ_TIMEOUT)
+            differing = await in_own_thread(lambda: self._first_mismatch_with_same_mtime(batch), READ_TIMEOUT)
             if differing is not None:
                 path = os.fsdecode(differing.path)
                 log.warning(
@@ -59,7 +59,7 @@ class OldFilesComparison:
             await self.if_same()
         self._position = None
 
-    def _first_differing_piece(self, batch: list[Piece]) -> Piece | None:
+    def _first_mismatch_with_same_mtime(self, batch: list[Piece]) -> Piece | None:
         readings = zip(batch, read_checksums(self.old, batch), read_checksums(self.successor, batch), strict=True)
         return next(
             (piece for piece, old, new in readings if old.modified == new.modified and old.checksum != new.checksum),

@@ -65,7 +65,7 @@ class PieceIterator:
             parent, names = waiting[-1]
             if not names:
                 waiting.pop()
-            elif (status := self._status(path := join(parent, names.pop()))) is None:
+            elif (status := self._lstat_or_none(path := join(parent, names.pop()))) is None:
                 continue
             elif stat.S_ISDIR(status.st_mode):
                 waiting.append((path, self._remaining_names(path)))
@@ -82,7 +82,7 @@ class PieceIterator:
         first = self._start.path.removeprefix(above).split(b"/")[0] if self._start.path.startswith(above) else b""
         return sorted((name for name in self._tree.names(directory) if name >= first), reverse=True)
 
-    def _status(self, path: bytes) -> os.stat_result | None:
+    def _lstat_or_none(self, path: bytes) -> os.stat_result | None:
         parent, name = split(path)
         with files.ignoring_errnos(*PATH_GONE_ERRNOS):
             if (directory := self._tree.directory(parent)) is not None:
@@ -98,11 +98,11 @@ def read_checksums(root: Path, pieces: Iterable[Piece], *, cached: bool = False)
     found: list[PieceChecksum] = []
     with Tree(str(root)) as tree:
         for path, of_file in groupby(pieces, attrgetter("path")):
-            found += _read_pieces_of_file(tree, path, [piece.offset for piece in of_file], cached=cached)
+            found += _read_checksums_of_file(tree, path, [piece.offset for piece in of_file], cached=cached)
     return found
 
 
-def _read_pieces_of_file(tree: Tree, path: bytes, offsets: Sequence[int], *, cached: bool) -> list[PieceChecksum]:
+def _read_checksums_of_file(tree: Tree, path: bytes, offsets: Sequence[int], *, cached: bool) -> list[PieceChecksum]:
     parent, name = split(path)
     with ExitStack() as stack:
         handle = None
@@ -113,12 +113,14 @@ def _read_pieces_of_file(tree: Tree, path: bytes, offsets: Sequence[int], *, cac
             return [PieceChecksum()] * len(offsets)
         found: dict[int, tuple[bytes, int]] = {}
         with files.ignoring_errnos(*_UNREADABLE):
-            found = _checksums(handle, offsets, cached=cached)
+            found = _checksums_and_sizes_by_offset(handle, offsets, cached=cached)
         status = os.fstat(handle)
     return [PieceChecksum(*found.get(offset, (b"", 0)), file_version(status), status.st_mtime_ns) for offset in offsets]
 
 
-def _checksums(handle: int, offsets: Sequence[int], *, cached: bool) -> dict[int, tuple[bytes, int]]:
+def _checksums_and_sizes_by_offset(
+    handle: int, offsets: Sequence[int], *, cached: bool
+) -> dict[int, tuple[bytes, int]]:
     """Maps each offset to the checksum and the size of its piece."""
     if not cached:
         with files.ignoring_errnos(errno.EINVAL):  # some file systems have no direct reads
@@ -131,9 +133,9 @@ def _checksums_with_open_flags(flags: int, handle: int, offsets: Sequence[int]) 
     with files.opened(files.descriptor_path(handle), os.O_RDONLY | flags) as file:
         for start, data in files.read_ranges(file, union((offset, offset + PIECE_BYTES) for offset in offsets)):
             for inside in range(0, len(data), PIECE_BYTES):
-                found[start + inside] = _checksum(memoryview(data)[inside : inside + PIECE_BYTES])
-    return dict.fromkeys(offsets, _checksum(b"")) | found
+                found[start + inside] = _checksum_and_size(memoryview(data)[inside : inside + PIECE_BYTES])
+    return dict.fromkeys(offsets, _checksum_and_size(b"")) | found
 
 
-def _checksum(data: bytes | memoryview) -> tuple[bytes, int]:
+def _checksum_and_size(data: bytes | memoryview) -> tuple[bytes, int]:
     return hashlib.blake2b(data, digest_size=16).digest(), len(data)

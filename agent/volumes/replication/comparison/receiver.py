@@ -26,9 +26,9 @@ from swarm.rules.copy_comparisons import MAX_KEPT
 from swarm.v1.copies_pb2 import ChecksumRequest, ChecksumResponse, ComparisonRecord, UpdateComparisonRequest
 
 from agent.host.disk import disk_error
-from agent.volumes.listing import Tree, is_path_inside_tree, split
+from agent.volumes.listing import Tree, is_safe_relative_path, split
 from agent.volumes.replication.comparison.pieces import PIECE_BYTES, READ_TIMEOUT, Piece, read_checksums
-from agent.volumes.replication.generations import superseded_name
+from agent.volumes.replication.generations import unused_name_for_replaced_files
 from agent.volumes.store import VolumeStore
 
 log = logging.getLogger(__name__)
@@ -105,7 +105,7 @@ class ChecksumResponder:
                 )
                 if exists(content):
                     await durable.sync_file_system(content)
-                    aside = superseded_name(self.store, name, self.clock.wall())
+                    aside = unused_name_for_replaced_files(self.store, name, self.clock.wall())
                     await self.store.change_on_disk(
                         self.store.keep_as_volume, aside, content, {DIFFERING_LABEL: "true"}
                     )
@@ -130,7 +130,7 @@ class ChecksumResponder:
 
 def _check_paths_inside_volume(paths: Iterable[bytes]) -> None:
     for path in paths:
-        if not is_path_inside_tree(path):
+        if not is_safe_relative_path(path):
             raise InvalidArgument(f"{path[:80]!r} is not a path inside a volume")
 
 

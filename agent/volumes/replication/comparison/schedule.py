@@ -164,7 +164,10 @@ class ComparisonScheduler:
         The old files are compared with the files that replaced them. They are compared again only if they change, or if this
         node's copy of the volume has passed another comparison with the volume. Call this regularly."""
         store = self.store
-        wanted = {aside: (name, store.path(name), self._remove_duplicate) for aside, name in store.duplicates.items()}
+        wanted = {
+            aside: (name, store.path(name), self._remove_duplicate_if_unused)
+            for aside, name in store.duplicates.items()
+        }
         states: dict[str, object] = dict.fromkeys(wanted)
         for about, state in await asyncio.to_thread(self._old_files_with_verified_copy):
             name = about.volume
@@ -200,7 +203,7 @@ class ComparisonScheduler:
         await asyncio.to_thread(self.store.history.mark_as_compared, name, compared.version)
         self.store.swarm.changed()
 
-    async def _remove_duplicate(self, aside: str) -> None:
+    async def _remove_duplicate_if_unused(self, aside: str) -> None:
         """Removes the volume `aside`, which holds old files that a comparison has shown to be redundant.
 
         It keeps that volume if a container uses it, or may have written to it."""
@@ -221,10 +224,10 @@ class ComparisonScheduler:
                 )
                 continue
             async with self._recording_failure(job):
-                await self._run_job(job)
+                await self._run_job_until_done_or_preempted(job)
             self.changed()
 
-    async def _run_job(self, job: ComparisonJob) -> None:
+    async def _run_job_until_done_or_preempted(self, job: ComparisonJob) -> None:
         async with aclosing(job.steps()) as steps:
             began = self.clock.monotonic()
             async for _ in steps:

@@ -170,7 +170,7 @@ class ChecksumComparison:
         record.position.CopyFrom(FilePiece())
         record.result.began_at.CopyFrom(timestamp(self.clock.wall()))
         record.result.unreadable = ""
-        await self._save_record(stub, record, UpdateComparisonRequest(drop_spares=True))
+        await self._send_record_and_repair_request(stub, record, UpdateComparisonRequest(drop_spares=True))
         self._is_wanted, self._position, self._skipped, self.compared_bytes = False, Piece(), set(), 0
         self._suspects = {piece: each for piece, each in self._suspects.items() if piece.path in self._wrong}
 
@@ -180,7 +180,7 @@ class ChecksumComparison:
             return
         async with first_failure() as group:
             ours, theirs = (
-                group.create_task(self._read_pieces(batch)),
+                group.create_task(self._read_local_checksums(batch)),
                 group.create_task(self._fetch_checksums(stub, batch)),
             )
         record = deepcopy(self.record)
@@ -195,7 +195,7 @@ class ChecksumComparison:
         if record != self.record or self.clock.monotonic() >= self._saved_at + SAVE_INTERVAL:
             path, offset = min([batch[-1], *self._suspects], key=lambda piece: (piece.path.split(b"/"), piece.offset))
             record.position.CopyFrom(FilePiece(path=path, offset=offset))
-            await self._save_record(stub, record, UpdateComparisonRequest())
+            await self._send_record_and_repair_request(stub, record, UpdateComparisonRequest())
         self._position = batch[-1]
 
     async def _finish_comparison(self, stub: NodeCopiesAsyncStub) -> None:
@@ -203,7 +203,7 @@ class ChecksumComparison:
         record.ClearField("position")
         record.result.finished_at.CopyFrom(timestamp(self.clock.wall()))
         record.result.differing = 0
-        await self._save_record(stub, record, UpdateComparisonRequest())
+        await self._send_record_and_repair_request(stub, record, UpdateComparisonRequest())
 
     # ---------------------------------------------------------------------------------------------------------- rounds
 
@@ -257,10 +257,10 @@ class ChecksumComparison:
             suspects = {piece: each for piece, each in left.items() if piece.path in wrong or piece.path not in skipped}
             suspects |= {piece: each for piece, each in self._suspects.items() if piece not in judged}
             new, known = sorted(wrong - self._wrong), wrong | self._wrong.intersection(each.path for each in suspects)
-            record = self._record_with_differences(new, len(known)) if is_complete else self.record
+            record = self._log_and_add_differences_to_record(new, len(known)) if is_complete else self.record
             request = UpdateComparisonRequest(set_aside=new, send_again=sorted(wrong | skipped))
             if request.send_again or record != self.record:
-                await self._save_record(stub, record, request)
+                await self._send_record_and_repair_request(stub, record, request)
             self._suspects, self._wrong, self._awaits_rsync = suspects, known, bool(request.send_again)
         if unrepaired := wrong.difference(new):
             raise InternalError(
@@ -277,7 +277,7 @@ class ChecksumComparison:
         unmatched = [piece for piece, each in suspects.items() if copy[piece] != each.reading.checksum]
         left = {}
         # As rsync reads: if only the page cache still has the right bytes, the copy has them too, and must keep them.
-        for piece, reading in zip(unmatched, await self._read_pieces(unmatched, cached=True), strict=True):
+        for piece, reading in zip(unmatched, await self._read_local_checksums(unmatched, cached=True), strict=True):
             verdict = judge_piece(copy[piece], suspects[piece].reading, reading, self._frozen.get(piece))
             if verdict is not ComparisonVerdict.RIGHT:
                 left[piece] = MismatchedPiece(
@@ -285,7 +285,7 @@ class ChecksumComparison:
                 )
         return left
 
-    def _record_with_differences(self, new: Sequence[bytes], differing: int) -> ComparisonRecord:
+    def _log_and_add_differences_to_record(self, new: Sequence[bytes], differing: int) -> ComparisonRecord:
         """Returns a copy of `record` that includes the newly found wrong files `new`, and logs a warning if there are any.
 
         `differing` is the total number of files that are wrong now."""
@@ -313,7 +313,7 @@ class ChecksumComparison:
         except grpc.aio.AioRpcError as error:
             raise from_rpc(error, self.target.name) from error
 
-    async def _read_pieces(self, pieces: Sequence[Piece], *, cached: bool = False) -> list[PieceChecksum]:
+    async def _read_local_checksums(self, pieces: Sequence[Piece], *, cached: bool = False) -> list[PieceChecksum]:
         return await in_own_thread(lambda: read_checksums(self.source, pieces, cached=cached), READ_TIMEOUT)
 
     async def _fetch_checksums(self, stub: NodeCopiesAsyncStub, pieces: Sequence[Piece]) -> Sequence[bytes]:
@@ -327,7 +327,7 @@ class ChecksumComparison:
             )
         return checksums
 
-    async def _save_record(
+    async def _send_record_and_repair_request(
         self, stub: NodeCopiesAsyncStub, record: ComparisonRecord, request: UpdateComparisonRequest
     ) -> None:
         """Sends `record` to the node with the copy, which stores it and prepares the repairs in `request`."""

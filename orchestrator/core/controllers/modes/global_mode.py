@@ -32,8 +32,8 @@ from orchestrator.core.controllers.disruption import DisruptionBudget
 from orchestrator.core.controllers.modes.mode import Mode, SlotArrangement
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop_task
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.queries.renamed_hosts import meets_constraint_for_task
-from orchestrator.core.queries.team_rules import constraints_of
+from orchestrator.core.queries.renamed_hosts import meets_constraint_now_or_before_rename
+from orchestrator.core.queries.team_rules import service_and_team_constraints
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_live, is_unplaceable, is_wanted
@@ -50,7 +50,9 @@ class Global(Mode):
     def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
         active, paused = _active_node_count_and_paused_ids(snapshot, service)
         suitable = active + sum(any(map(is_wanted, tasks)) for _, tasks in snapshot.tasks.slots(service.id, paused))
-        if any(parse_constraint(text).key == HOST_NAME for text in constraints_of(snapshot, service.spec)):
+        if any(
+            parse_constraint(text).key == HOST_NAME for text in service_and_team_constraints(snapshot, service.spec)
+        ):
             suitable += _count_ready_nodes(snapshot, _renamed_nodes_keeping_tasks(snapshot, service))
         return suitable or _count_ready_nodes(snapshot, nodes_keeping_old_tasks(snapshot, service))
 
@@ -67,8 +69,8 @@ class Global(Mode):
             if excluded
             else ()
         )
-        changes = _stop_slots(view, [slot for slot in excluded if slot.key not in kept])
-        running = {node_id for node_id, node in sorted(allowed.items()) if _should_node_have_task(node, used)}
+        changes = _stop_slots_within_disruption_budget(view, [slot for slot in excluded if slot.key not in kept])
+        running = {node_id for node_id, node in sorted(allowed.items()) if _should_suitable_node_have_task(node, used)}
         changes += [view.new_task(node_id, opens_slot=True) for node_id in sorted(running - used - leaving)]
         return SlotArrangement(changes, [slot for slot in slots if slot.current and slot.key in running])
 
@@ -83,14 +85,14 @@ class Global(Mode):
                 go.append(slot)
             elif node.status.state == NODE_STATE_READY:
                 stay.append(slot)
-        return SlotArrangement(_stop_slots(view, go), stay)
+        return SlotArrangement(_stop_slots_within_disruption_budget(view, go), stay)
 
 
 def _count_ready_nodes(snapshot: Snapshot, node_ids: Iterable[str]) -> int:
     return sum(snapshot.nodes[id_].status.state == NODE_STATE_READY for id_ in node_ids)
 
 
-def _stop_slots(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
+def _stop_slots_within_disruption_budget(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
     """Stops the tasks of these slots.
 
     A task on a drained node keeps running while too many of the service's other tasks are unavailable."""
@@ -175,10 +177,10 @@ def _is_excluded_by_update(state: ServiceState, task: Task) -> bool:
     )
 
 
-def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotKey]) -> list[str]:
+def node_ids_that_should_have_task(snapshot: Snapshot, service: Service, used: Collection[SlotKey]) -> list[str]:
     """The ids of the nodes that should have a task now. `used` contains the nodes that have one."""
     allowed = _allowed_nodes(snapshot, snapshot.nodes, service.spec)
-    return sorted(node_id for node_id, node in allowed.items() if _should_node_have_task(node, used))
+    return sorted(node_id for node_id, node in allowed.items() if _should_suitable_node_have_task(node, used))
 
 
 def _active_node_count_and_paused_ids(snapshot: Snapshot, service: Service) -> tuple[int, list[str]]:
@@ -186,7 +188,7 @@ def _active_node_count_and_paused_ids(snapshot: Snapshot, service: Service) -> t
 
     Every service listing needs this, and nodes seldom change. So the result is cached until a node changes."""
     known = _SUITABLE.setdefault(snapshot.nodes, {})
-    key = service.spec.task.placement.SerializeToString(), *constraints_of(snapshot, service.spec)
+    key = service.spec.task.placement.SerializeToString(), *service_and_team_constraints(snapshot, service.spec)
     if key not in known:
         allowed = _allowed_nodes(snapshot, snapshot.nodes, service.spec)
         up = [node for node in allowed.values() if node.status.state == NODE_STATE_READY]
@@ -202,12 +204,15 @@ def _allowed_nodes(
 
     With `task`, a node is also allowed if it met a hostname constraint before its host was renamed."""
     placement = spec.task.placement
-    constraints = [parse_constraint(text) for text in constraints_of(snapshot, spec)]
+    constraints = [parse_constraint(text) for text in service_and_team_constraints(snapshot, spec)]
     return {
         node.id: node
         for node in nodes
         if not _is_drained_or_has_left(node)
-        and all(meets_constraint_for_task(node, task, each) if task else each.allows(node) for each in constraints)
+        and all(
+            meets_constraint_now_or_before_rename(node, task, each) if task else each.allows(node)
+            for each in constraints
+        )
         and runs_on(placement.platforms, node.description)
     }
 
@@ -216,7 +221,7 @@ def _is_drained_or_has_left(node: Node) -> bool:
     return node.spec.availability == AVAILABILITY_DRAIN or has_left(node)
 
 
-def _should_node_have_task(node: Node, used: Collection[SlotKey]) -> bool:
+def _should_suitable_node_have_task(node: Node, used: Collection[SlotKey]) -> bool:
     """Whether a suitable node should have a task now: it must be ready, and if it is paused, it must have a task already.
 
     `used` contains the ids of the nodes that have a task."""

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from swarm.specs.scheduling.modes import replicas_of
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_COMPLETE, UPDATE_ORDER_STOP_FIRST, JobRun, Service, Task
 
-from orchestrator.core.controllers.modes.global_mode import nodes_to_run_on
+from orchestrator.core.controllers.modes.global_mode import node_ids_that_should_have_task
 from orchestrator.core.controllers.modes.mode import Mode, SlotArrangement
 from orchestrator.core.controllers.outages import is_job_task_lost_for_good
 from orchestrator.core.controllers.reaper import history_limit
@@ -65,7 +65,7 @@ class JobMode(Mode):
             is_manual = last is not None and not last.HasField("planned_at")
             if last is None or not is_manual or last.revision_id != state.service.revision_id:
                 return None
-        ours = [slot for slot in slots if _belongs_to_last_run(state.service, slot.tasks[0])]
+        ours = [slot for slot in slots if _is_in_remaining_slot_of_last_run(state.service, slot.tasks[0])]
         done = [
             Slot(slot.key, slot.tasks, current=[next(filter(self.has_reached_goal, slot.tasks))])
             for slot in ours
@@ -81,7 +81,7 @@ class JobMode(Mode):
         for slot in slots:
             by_run[slot.tasks[0].run][job_slot_id(slot.tasks[0])] = slot
         ended = {
-            run.number: not run.timed_out and self._is_run_complete(view, by_run[run.number])
+            run.number: not run.timed_out and self._have_all_slots_completed(view, by_run[run.number])
             for run in runs_accepting_new_tasks(view.service)
             if self._has_run_ended(view, run, by_run[run.number])
         }
@@ -143,7 +143,7 @@ class JobMode(Mode):
             for place in places
         )
 
-    def _is_run_complete(self, view: ServiceView, slots: dict[JobSlotId, Slot]) -> bool:
+    def _have_all_slots_completed(self, view: ServiceView, slots: dict[JobSlotId, Slot]) -> bool:
         places = self.wanted_slots(view.snapshot, view.service, slots)
         return all(place in slots and self._is_slot_done(slots[place]) for place in places)
 
@@ -181,7 +181,7 @@ class GlobalJob(JobMode):
         return len(done | (wanted & slots.keys() if has_ended else wanted))
 
     def wanted_slots(self, snapshot: Snapshot, service: Service, used: Collection[JobSlotId]) -> list[JobSlotId]:
-        return list(nodes_to_run_on(snapshot, service, used))
+        return list(node_ids_that_should_have_task(snapshot, service, used))
 
 
 def job_slot_id(task: Task) -> JobSlotId:
@@ -193,11 +193,11 @@ def slots_of_last_run(snapshot: Snapshot, service: Service) -> dict[JobSlotId, t
     return {
         job_slot_id(tasks[0]): tasks
         for _, tasks in snapshot.tasks.slots(service.id)
-        if _belongs_to_last_run(service, tasks[0])
+        if _is_in_remaining_slot_of_last_run(service, tasks[0])
     }
 
 
-def _belongs_to_last_run(service: Service, task: Task) -> bool:
+def _is_in_remaining_slot_of_last_run(service: Service, task: Task) -> bool:
     """Whether the task belongs to the last run and to a slot that still exists after scaling down."""
     last = last_run(service)
     return last is not None and task.run == last.number and task.slot <= (replicas_of(service.spec) or 0)

@@ -84,7 +84,7 @@ def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lac
         busy |= {slot.key for slot in slots if slot.leaving and not _may_stopping_task_leave_data(view, slot)}
     awake = filterfalse(view.idle.__contains__, count(view.first_awake_slot))
     missing = islice(filterfalse(busy.__contains__, awake), lacking)
-    due = _next_slot_of_ordered_service(missing, claimed) if view.service.spec.ordered else missing
+    due = _next_slot_if_lower_ones_are_healthy(missing, claimed) if view.service.spec.ordered else missing
     numbers = islice(filterfalse(stopping.__contains__, due), view.room)  # the next round creates the rest
     created: list[Change] = [view.new_task(number, opens_slot=True) for number in numbers]
     return SlotArrangement(created, claimed)
@@ -102,7 +102,7 @@ def _may_stopping_task_leave_data(view: ServiceView, slot: Slot) -> bool:
     )
 
 
-def _next_slot_of_ordered_service(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[int]:
+def _next_slot_if_lower_ones_are_healthy(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[int]:
     for number in islice(missing, 1):
         if all(is_healthy(slot.newest) for slot in claimed if slot.newest.slot < number):
             yield number

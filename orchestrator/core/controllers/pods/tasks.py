@@ -32,7 +32,7 @@ def reconcile_sidecar(view: ServiceView, main: Service) -> Decision:
 
     For a sidecar, this runs instead of the controllers for modes, updates and slots."""
     tasks = view.snapshot.tasks
-    alone = {task.id: task for task in tasks.of_service(main.id) if is_live(task) and _is_placed(task)}
+    alone = {task.id: task for task in tasks.of_service(main.id) if is_live(task) and _is_assigned_to_node(task)}
     nodes = {task.node_id for task in alone.values()}
     unreported: set[str] = set()  # nodes that have yet to say which partner a running task has joined
     decisions = []
@@ -55,7 +55,7 @@ def reconcile_sidecar(view: ServiceView, main: Service) -> Decision:
     return Decision(tuple(changes), earliest([decision.wake_at for decision in decisions]))
 
 
-def _is_placed(task: Task) -> bool:
+def _is_assigned_to_node(task: Task) -> bool:
     return task.status.state >= TASK_STATE_ASSIGNED
 
 

@@ -18,7 +18,7 @@ from orchestrator.core.services.verdicts import task_failing_update
 from orchestrator.core.store import Change, Update, copy_of
 
 
-def update_sidecar_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
+def sync_update_statuses_in_pod(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
     """Keeps the update statuses of a pod's sidecars in step with the update of its main service.
 
     Also resumes the main service's paused update if a user has changed a sidecar since."""

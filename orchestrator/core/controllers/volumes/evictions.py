@@ -36,13 +36,13 @@ from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.store.states import holds_node_resources, is_live, is_wanted
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.contents import has_unknown_backups
+from orchestrator.core.volumes.contents import needs_backup_repository_scan
 from orchestrator.core.volumes.copies import requirements_for_copy_node
 from orchestrator.core.volumes.departures import (
     MEANT_TO_STAY,
     groups_with_stay_causes,
     may_drain_skip,
-    moving_volume,
+    volume_moving_away_from,
     volume_names_on,
 )
 from orchestrator.core.volumes.directories import directories_pinning_task
@@ -67,9 +67,13 @@ def may_affect_volume_moves(change: ObjectChange, *, is_blocked: bool) -> bool:
     if change.kind is kinds.TASK:
         if isinstance(new, Task) and new.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(new):
             return True
-        return is_blocked and isinstance(old, Task) and _task_use_of_node(old) != _task_use_of_node(new)
+        return (
+            is_blocked
+            and isinstance(old, Task)
+            and _wanted_and_holds_resources_flags(old) != _wanted_and_holds_resources_flags(new)
+        )
     if isinstance(old, Node) and isinstance(new, Node):
-        return is_blocked and _node_capacity(old) != _node_capacity(new)
+        return is_blocked and _node_resources_and_problems(old) != _node_resources_and_problems(new)
     if change.kind is kinds.SERVICE:
         return is_blocked or (
             isinstance(old, Service) and _constraints_if_it_has_mounts(old) != _constraints_if_it_has_mounts(new)
@@ -77,11 +81,11 @@ def may_affect_volume_moves(change: ObjectChange, *, is_blocked: bool) -> bool:
     return is_blocked and change.kind is kinds.CLUSTER
 
 
-def _task_use_of_node(obj: object) -> tuple[bool, bool]:
+def _wanted_and_holds_resources_flags(obj: object) -> tuple[bool, bool]:
     return (is_wanted(obj), holds_node_resources(obj)) if isinstance(obj, Task) else (False, False)
 
 
-def _node_capacity(node: Node) -> tuple[object, ...]:
+def _node_resources_and_problems(node: Node) -> tuple[object, ...]:
     return node.description.problems, node.description.resources, node.description.memory_reserve_bytes
 
 
@@ -141,7 +145,7 @@ class VolumeEvictions:
         for owner in sorted({(task.service_id, task.slot) for task in waiting if task.slot}):
             with faults.guard(STEP):
                 self._move_volumes_to_allowed_node(owner)
-        for task in sorted(filter(_awaits_data, self.snapshot.tasks.unplaced()), key=lambda each: each.id):
+        for task in sorted(filter(_is_replica_awaiting_data, self.snapshot.tasks.unplaced()), key=lambda each: each.id):
             with faults.guard(STEP):
                 self._move_empty_volumes_off_full_node(task)
 
@@ -173,7 +177,9 @@ class VolumeEvictions:
         left = {used.name for used in node.description.used_volumes if used.left_behind}
         gone = {name for name in left if _has_other_primary_node(self.snapshot, name, node)}
         names = [name for name in volume_names_on(self.snapshot, self._users, node) if name not in gone]
-        unused = {name: moving_volume(self.snapshot, name, node) for name in names if not self._users.mounts(name)}
+        unused = {
+            name: volume_moving_away_from(self.snapshot, name, node) for name in names if not self._users.mounts(name)
+        }
         room = self.max_idle_moves - sum(not volume_report_of(node, each).problem for each in unused.values() if each)
         room = self._move_given_volumes_off_node(node, [name for name in names if name not in unused], room)
         queue = sorted((name for name, moving in unused.items() if not moving), key=lambda name: (name in left, name))
@@ -188,7 +194,7 @@ class VolumeEvictions:
         among these volumes that are now moving, except those whose transfer reports a problem."""
         waiting = []
         for group, causes in groups_with_stay_causes(self.snapshot, self._users, node, names):
-            moves = [moving_volume(self.snapshot, name, node) for name in group.names]
+            moves = [volume_moving_away_from(self.snapshot, name, node) for name in group.names]
             if all(moves):
                 room -= group.is_idle and not any(volume_report_of(node, each).problem for each in moves if each)
             elif any(causes):
@@ -231,7 +237,7 @@ class VolumeEvictions:
         return [group for group in groups if not may_drain_skip(self.snapshot, group)]
 
     def _is_group_moving(self, group: MoveGroup) -> bool:
-        return any(moving_volume(self.snapshot, name, group.node) for name in group.names)
+        return any(volume_moving_away_from(self.snapshot, name, group.node) for name in group.names)
 
     def _gather_volumes_on_one_node(
         self, groups: Sequence[MoveGroup], staying: Sequence[Node], allowed: Collection[str]
@@ -264,12 +270,12 @@ class VolumeEvictions:
         """Begins to move the group to the target if it can, and returns whether it moves now."""
         snapshot = self.snapshot
         declared = filter(None, map(snapshot.volumes.by_name, group.names))
-        if target is None or any(has_unknown_backups(snapshot, volume) for volume in declared):
+        if target is None or any(needs_backup_repository_scan(snapshot, volume) for volume in declared):
             self.is_blocked = True
             return False
         changes = []
         for volume in begin_group_move(snapshot, self._users, group, target.id, self.now, ids=self.new_id):
-            moving = moving_volume(snapshot, volume.spec.name, group.node)
+            moving = volume_moving_away_from(snapshot, volume.spec.name, group.node)
             if moving is None or moving.home.next_node_id != target.id:
                 changes.append(create_or_update(snapshot, volume))
         self._rooms.reserve(target, requirements_of_slots(snapshot, group.users))
@@ -283,7 +289,7 @@ def _has_other_primary_node(snapshot: Snapshot, name: str, node: Node) -> bool:
     return volume is not None and volume.home.node_id not in ("", node.id)
 
 
-def _awaits_data(task: Task) -> bool:
+def _is_replica_awaiting_data(task: Task) -> bool:
     """Whether a replicated service's task is pending, because it cannot start on the node that has its data."""
     return bool(task.slot) and task.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(task)
 

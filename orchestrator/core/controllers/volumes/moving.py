@@ -50,7 +50,7 @@ SILENT_TARGET_TIMEOUT = 15.0  # the same from when the new primary is down becau
 HOLD_CHECK_INTERVAL = 2.0  # seconds; changes of tasks do not trigger a look at the volumes
 
 
-def silent_target_awaited_until(snapshot: Snapshot, volume: Volume, node: Node, now: float) -> float | None:
+def deadline_for_silent_move_target(snapshot: Snapshot, volume: Volume, node: Node, now: float) -> float | None:
     """The wall-clock time until which a move waits for a target node that sends no heartbeats. None if it does not
     wait."""
     primary, target = volume.home, snapshot.nodes.get(volume.home.next_node_id)
@@ -102,7 +102,7 @@ def continue_volume_move(snapshot: Snapshot, volume: Volume, node: Node, now: fl
         cancel_move(primary)  # also if the old primary came back before a copy took over
         return None
     primary.for_drain = node.spec.availability == AVAILABILITY_DRAIN
-    _copy_reported_labels(volume, node)
+    _adopt_reported_labels_if_unlabelled(volume, node)
     is_empty = primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds() and not primary.filled
     is_apart = is_empty and any(other.home.node_id != node.id for other in volumes_mounted_with(snapshot, volume))
     if is_apart or is_new_and_empty(snapshot, volume):
@@ -126,7 +126,7 @@ def continue_volume_move(snapshot: Snapshot, volume: Volume, node: Node, now: fl
             primary.ClearField("stopping_first")
             return now + HOLD_CHECK_INTERVAL
         return _stop_next_services_for_move(snapshot, volume, node, together, now)
-    return _finish_move(snapshot, volume, node, target, now=now, waited=waited)
+    return _finish_or_time_out_move(snapshot, volume, node, target, now=now, waited=waited)
 
 
 def _must_cancel_move(snapshot: Snapshot, volume: Volume, node: Node, target: Node) -> bool:
@@ -143,7 +143,7 @@ def _meets_constraints_of_services(snapshot: Snapshot, volume: Volume, node: Nod
     )
 
 
-def _copy_reported_labels(volume: Volume, node: Node) -> None:
+def _adopt_reported_labels_if_unlabelled(volume: Volume, node: Node) -> None:
     """Copies the labels that the node reports for a volume into the managers' record of it, if that has none.
 
     Only its node knows the labels of an unused volume, and they must not get lost in a move."""
@@ -208,7 +208,7 @@ def may_renew_lease_during_move(snapshot: Snapshot, volume: Volume, node: Node |
     return is_moving and volume.spec.copies.HasField("failover") and waited < max_seconds_to_stop(snapshot, volume)
 
 
-def _finish_move(
+def _finish_or_time_out_move(
     snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float
 ) -> float | None:
     """Finishes a move whose tasks were marked for shutdown, once the target has a complete copy.

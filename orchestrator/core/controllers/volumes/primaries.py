@@ -30,20 +30,24 @@ from orchestrator.core.controllers.volumes.moving import (
     FINAL_SYNC_TIMEOUT,
     cancel_moves_to_full_nodes,
     continue_volume_move,
+    deadline_for_silent_move_target,
     may_renew_lease_during_move,
-    silent_target_awaited_until,
 )
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.store import Change, Decision, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.volumes.contents import (
     contents_conflict_on_node,
-    has_unknown_backups,
+    needs_backup_repository_scan,
     node_yet_to_report_volumes,
     nodes_never_given_volume,
 )
 from orchestrator.core.volumes.copies import RequirementsCache, choose_copy_nodes
-from orchestrator.core.volumes.failover import FailoverClock, replace_lost_primary, replace_unfit_primary
+from orchestrator.core.volumes.failover import (
+    FailoverClock,
+    replace_lost_primary_when_due,
+    replace_unfit_primary_when_due,
+)
 from orchestrator.core.volumes.first_primary_node import find_first_primary
 from orchestrator.core.volumes.given_volumes import record_volumes_of_withdrawn_copies
 from orchestrator.core.volumes.moved_caches import clear_lost_primary_of_cache
@@ -95,7 +99,7 @@ class VolumePrimaries:
         for volume in volumes:
             with faults.guard(VOLUMES_STEP, kinds.VOLUME, volume.id):
                 is_skipped = volume.spec.name in self.settled_volumes and _needs_no_decision(volume)
-                if is_skipped or not has_primary(volume) or has_unknown_backups(snapshot, volume):
+                if is_skipped or not has_primary(volume) or needs_backup_repository_scan(snapshot, volume):
                     continue
                 if released := clear_lost_primary_of_cache(snapshot, volume):
                     snapshot, changes = snapshot.with_changes(released), [*changes, *released]
@@ -106,7 +110,7 @@ class VolumePrimaries:
                 wakes.append(decide_primary(snapshot, changed, now, waited))
                 # Its first copies wait for the next round if `copy_set` is not stored yet, so that they can join that set.
                 if volume.copies or (volume.home.node_id and volume.copy_set == changed.copy_set):
-                    wakes.append(_choose_copy_nodes(snapshot, changed, now, demands))
+                    wakes.append(_update_copy_nodes(snapshot, changed, now, demands))
                 if changed != volume:
                     snapshot = snapshot.with_changes([Update(changed)])  # the volume's siblings follow it
                     changes.append(Update(changed))
@@ -183,12 +187,12 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
     clock = FailoverClock(now, waited, partial(replacements_paused_until, snapshot, now))
     if node is None or has_lost(node, volume):
         if node is not None and is_out_of_service(node) and not primary.promoted_node_id:
-            return replace_unfit_primary(snapshot, volume, node, clock)
+            return replace_unfit_primary_when_due(snapshot, volume, node, clock)
         return _handle_lost_primary(snapshot, volume, node, clock)
     conflict = contents_conflict_on_node(snapshot, volume.spec.name, node)
     primary.conflict = conflict is not None
     if primary.conflict and primary.promoted_node_id:
-        return replace_lost_primary(snapshot, volume, node, clock)
+        return replace_lost_primary_when_due(snapshot, volume, node, clock)
     primary.promoted_node_id, primary.promoted_own, primary.promoted_empty = "", False, False
     primary.filled |= has_contents(node, volume)  # a report that was cut may lack them
     if conflict is not None and conflict.may_be_late_report and waited < FINAL_SYNC_TIMEOUT:
@@ -196,7 +200,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
         return now + FINAL_SYNC_TIMEOUT - waited if primary.HasField("leaving_since") else None
     if primary.HasField("leaving_since") and seconds_of(primary.leaving_since) < seconds_of(node.status.since) <= now:
         primary.ClearField("leaving_since")  # the node was down since then, so a move must become ready again
-    return silent_target_awaited_until(snapshot, volume, node, now) or continue_volume_move(
+    return deadline_for_silent_move_target(snapshot, volume, node, now) or continue_volume_move(
         snapshot, volume, node, now, waited
     )
 
@@ -207,13 +211,13 @@ def _handle_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, 
     A move in progress survives a short outage of that node, unless a copy takes over meanwhile."""
     primary, source, target = volume.home, volume.home.node_id, volume.home.next_node_id
     ends = silence_deadline(node, clock.now) if target and not primary.promoted_node_id else None
-    wake_at = replace_lost_primary(snapshot, volume, node, clock)
+    wake_at = replace_lost_primary_when_due(snapshot, volume, node, clock)
     if ends and volume.home.node_id == source:
         volume.home.next_node_id = target
     return earliest([wake_at, ends])
 
 
-def _choose_copy_nodes(snapshot: Snapshot, volume: Volume, now: float, demands: RequirementsCache) -> float | None:
+def _update_copy_nodes(snapshot: Snapshot, volume: Volume, now: float, demands: RequirementsCache) -> float | None:
     """Chooses the nodes that keep copies of the volume, and writes them into `volume`. Returns when to choose again."""
     if volume.home.node_id and (is_primary_lost(snapshot, volume) or volume.home.conflict):
         return None  # no node can make a new copy, so keep all existing ones

@@ -55,9 +55,9 @@ class ObjectsNeededByNodes:
     def take_changes(self) -> Iterator[tuple[Key, list[str], list[str]]]:
         """Returns the changes since the last call, as (object, nodes that now need it, nodes that no longer do)."""
         before, self._before = self._before, {}
-        return (self._nodes_that_began_and_ceased(key, nodes) for key, nodes in before.items())
+        return (self._nodes_that_gained_and_lost_need(key, nodes) for key, nodes in before.items())
 
-    def _nodes_that_began_and_ceased(self, key: Key, before: dict[str, bool]) -> tuple[Key, list[str], list[str]]:
+    def _nodes_that_gained_and_lost_need(self, key: Key, before: dict[str, bool]) -> tuple[Key, list[str], list[str]]:
         needing = self.nodes_needing(key)
         began = [node_id for node_id, needed in before.items() if not needed and node_id in needing]
         ceased = [node_id for node_id, needed in before.items() if needed and node_id not in needing]

@@ -63,7 +63,7 @@ class NetworkEndpoints:
     def put_service(self, network_id: str, service_id: str, service: dispatcher.ServiceEndpoint | None) -> None:
         """Adds or replaces a service on a network. None removes the service."""
         fragment = wire.change_fragment(dispatcher.AssignedObject(service=service)) if service is not None else None
-        self._change_common_section(network_id, wire.service_key(network_id, service_id), fragment)
+        self._put_into_common_section_and_queue(network_id, wire.service_key(network_id, service_id), fragment)
 
     def put_endpoint(self, endpoint: dispatcher.Endpoint, node_id: str, *, named: bool) -> None:
         """Adds or replaces an endpoint. `named` says that its hostname differs from its task's name."""
@@ -125,7 +125,7 @@ class NetworkEndpoints:
                 large[group] = change
             else:
                 for key in change.fragments:
-                    self._change_common_section(group.network_id, key, endpoints.get(key))
+                    self._put_into_common_section_and_queue(group.network_id, key, endpoints.get(key))
         changes, self._changes, self._group_changes = self._changes, {}, {}
         return changes, large
 
@@ -144,7 +144,7 @@ class NetworkEndpoints:
             if not self._large[network_id]:
                 del self._large[network_id]
 
-    def _change_common_section(self, network_id: str, key: wire.Key, fragment: bytes | None) -> None:
+    def _put_into_common_section_and_queue(self, network_id: str, key: wire.Key, fragment: bytes | None) -> None:
         change = self._put_into_common_section(network_id, key, fragment)
         if change is not None:
             self._changes.setdefault(network_id, {})[key] = change

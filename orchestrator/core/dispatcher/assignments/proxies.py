@@ -70,7 +70,7 @@ class ProxyAssignments:
             self._put_object(
                 SiteCertificate, id_, _without_renewal_state(stored) if stored is not None and stored.in_use else None
             )
-        for id_ in _changed_login_sessions(snapshot, touched):
+        for id_ in _affected_login_session_ids(snapshot, touched):
             login = None  # an outdated one could keep rights that its user has lost
             with self._guard(kinds.CREDENTIAL, id_):
                 login = session_details_for_proxies(snapshot, id_)
@@ -79,7 +79,7 @@ class ProxyAssignments:
         if kinds.CLUSTER in touched or kinds.NODE in touched or kinds.SECRET in touched:
             with self._guard(kinds.CLUSTER, cluster.id):
                 self._election = floating_address_election_settings(snapshot)
-        is_selected = self._find_proxy_nodes(snapshot, cluster, touched.get(kinds.NODE, []))
+        is_selected = self._refresh_proxy_node_selection(snapshot, cluster, touched.get(kinds.NODE, []))
         settings = _proxy_settings(cluster, self._election, len(self._up))
         self._put_object(ProxySettings, SETTINGS_ID, settings if self._routed else None)
 
@@ -96,7 +96,9 @@ class ProxyAssignments:
                 sent[node_id] = {key: wire.removal_fragment(key) for key in (*self._held.fragments, *changes)}
         return sent
 
-    def _find_proxy_nodes(self, snapshot: Snapshot, cluster: types.Cluster, node_ids: list[str]) -> dict[str, bool]:
+    def _refresh_proxy_node_selection(
+        self, snapshot: Snapshot, cluster: types.Cluster, node_ids: list[str]
+    ) -> dict[str, bool]:
         """Maps node ids to whether the node is a proxy node now.
 
         The keys are `node_ids`, plus all other nodes if the swarm's proxy settings have changed. It also records which
@@ -134,7 +136,10 @@ class ProxyAssignments:
         service = console_service(snapshot) if service_id == CONSOLE_ID else snapshot.services.get(service_id)
         routed, clone, secrets = None, None, set()
         if service is not None and service.spec.routes and not service.removing:  # its domains are free already
-            routed, clone = proxied_service(snapshot, service), find_owning_clone(snapshot, service.spec.name)
+            routed, clone = (
+                build_routed_service_message(snapshot, service),
+                find_owning_clone(snapshot, service.spec.name),
+            )
             self._service_of.update({each.id: service_id for each in snapshot.revisions.of_service(service_id)})
             secrets = {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)}
         self._put_object(RoutedService, service_id, routed)
@@ -160,7 +165,7 @@ class ProxyAssignments:
             self._changes[key] = change
 
 
-def proxied_service(snapshot: Snapshot, service: types.Service) -> RoutedService:
+def build_routed_service_message(snapshot: Snapshot, service: types.Service) -> RoutedService:
     """Builds the message that tells the proxies a service's routes. A clone's routes get its original's access rules."""
     revisions = snapshot.revisions.of_service(service.id)
     routed = routed_service(service, revisions, spec_with_effective_routes(snapshot, service.spec).routes)
@@ -169,7 +174,7 @@ def proxied_service(snapshot: Snapshot, service: types.Service) -> RoutedService
     return routed
 
 
-def _changed_login_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Iterable[str]:
+def _affected_login_session_ids(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Iterable[str]:
     """The ids of the users' login sessions that changed, or whose rights may have changed."""
     yield from touched.get(kinds.CREDENTIAL, ())
     if kinds.USER in touched or kinds.PROVIDER in touched:

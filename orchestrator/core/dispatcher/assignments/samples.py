@@ -222,7 +222,7 @@ class EndpointSamples:
                 fragments.update(group_readers.add_session(reader))
         return fragments
 
-    def updates_after_batch(
+    def apply_batch_to_sessions(
         self,
         changes: Mapping[NetworkGroup, GroupChange],
         moves: NetworkJoinsAndLeaves,

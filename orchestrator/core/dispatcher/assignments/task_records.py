@@ -99,19 +99,19 @@ class TaskRecords:
         for node_id in node_ids:
             node = snapshot.nodes.get(node_id)
             (self._live_nodes.add if _is_live(node) else self._live_nodes.discard)(node_id)
-            (self._suspect_nodes.add if _is_suspect(node) else self._suspect_nodes.discard)(node_id)
-            if not self._records or _node_facts_for_tasks(node) == _node_facts_for_tasks(
+            (self._suspect_nodes.add if _is_down_but_may_run_tasks(node) else self._suspect_nodes.discard)(node_id)
+            if not self._records or _node_facts_affecting_endpoints(node) == _node_facts_affecting_endpoints(
                 self._nodes_before.get(node_id)
             ):
                 continue
             for task in tasks.on_node(node_id):
                 if task.id in self._records:
                     with self._faults.guard(STEP, kinds.TASK, task.id):
-                        self._update_record(snapshot, task.id, task, diff)
+                        self._update_record_and_diff(snapshot, task.id, task, diff)
                     self._update_endpoints_of_task(snapshot, task)  # a hostname may contain the node's
         for task_id in task_ids:
             with self._faults.guard(STEP, kinds.TASK, task_id):
-                self._update_record(snapshot, task_id, tasks.get(task_id), diff)
+                self._update_record_and_diff(snapshot, task_id, tasks.get(task_id), diff)
         self._update_leaving_endpoints(snapshot)
         self._before, self._nodes_before = tasks, snapshot.nodes
         if diff is not None:
@@ -134,7 +134,7 @@ class TaskRecords:
                 del self._tallies[service_id]
         self._counted, self._uses = {}, {}
 
-    def _update_record(
+    def _update_record_and_diff(
         self, snapshot: Snapshot, task_id: str, task: types.Task | None, diff: AssignmentDiff | None
     ) -> None:
         old = self._records.get(task_id)
@@ -246,15 +246,15 @@ def _is_live(node: types.Node | None) -> bool:
     return node is not None and node.status.state != types.NODE_STATE_DOWN
 
 
-def _is_suspect(node: types.Node | None) -> bool:
+def _is_down_but_may_run_tasks(node: types.Node | None) -> bool:
     """Whether the node is down only for a broken disk, broken tunnels or missing heartbeats. Its tasks may still run."""
     return node is not None and (is_out_of_service(node) or is_silent(node))
 
 
-def _node_facts_for_tasks(node: types.Node | None) -> object:
+def _node_facts_affecting_endpoints(node: types.Node | None) -> object:
     """The facts about a node that affect the endpoints of its tasks. Most reports of a node change none of them."""
     placeholders = node and values_of(types.Task(), types.ServiceSpec(), node.description)
-    return _is_live(node), _is_suspect(node), node is not None and is_silent(node), placeholders
+    return _is_live(node), _is_down_but_may_run_tasks(node), node is not None and is_silent(node), placeholders
 
 
 @lru_cache(maxsize=4096)

@@ -142,14 +142,14 @@ class AssignmentTracker:
         for kind, ids in touched.items():
             if kind.named_by is not None or kind in (kinds.SERVICE_LOGINS, kinds.IMAGE):
                 for id_ in ids:
-                    self._send_changed_object((kind, id_), diff)
+                    self._add_changed_object_to_diff((kind, id_), diff)
         self._update_changed_objects(touched, diff)
         if kinds.CLUSTER in touched:
             self._update_mesh(diff)
         diff.networks, large = self._endpoints.take_changes(self._task_count_if_large)
-        self._send_networks(touched.get(kinds.NETWORK, ()), diff)
-        moves = self._send_needed_objects(diff)
-        self._send_samples(large, moves, diff)
+        self._add_networks_to_diff(touched.get(kinds.NETWORK, ()), diff)
+        moves = self._add_needed_objects_to_diff(diff)
+        self._add_endpoint_samples_to_diff(large, moves, diff)
         self._finish_batch()
         return diff
 
@@ -179,7 +179,7 @@ class AssignmentTracker:
             fragments.append(self._mesh)
         for key in self._needs.needed_by(node_id):
             if key[0] is not kinds.NETWORK:
-                fragments += self._serialize_object(key).values()
+                fragments += self._serialize_object_with_endpoints(key).values()
         fragments += self._proxies.assignments_of(node_id)
         fragments += self._failover_nodes.assignments_of(node_id)
         fragments += [wire.task_fragment(task) for task in self.snapshot.tasks.on_node(node_id) if is_assigned(task)]
@@ -294,13 +294,13 @@ class AssignmentTracker:
 
     # --------------------------------------------------------------------------------------------- filling the diff
 
-    def _send_changed_object(self, key: Key, diff: AssignmentDiff) -> None:
+    def _add_changed_object_to_diff(self, key: Key, diff: AssignmentDiff) -> None:
         """Adds a changed or removed object to `diff`, for the nodes that hold the object."""
         holders = self._needs.nodes_needing(key)
         if holders:
             _add_to_diff({wire_key(key): serialize_stored_object(self.snapshot, key)}, holders, diff)
 
-    def _send_networks(self, changed_ids: Iterable[str], diff: AssignmentDiff) -> None:
+    def _add_networks_to_diff(self, changed_ids: Iterable[str], diff: AssignmentDiff) -> None:
         for network_id in changed_ids:
             fragment = serialize_stored_object(self.snapshot, (kinds.NETWORK, network_id))
             diff.networks.setdefault(network_id, {})[wire.network_key(network_id)] = fragment
@@ -311,10 +311,13 @@ class AssignmentTracker:
             # Copy the set, because the diff may be read after the next batch was applied.
             diff.network_nodes[network_id] = set(self._needs.nodes_needing((kinds.NETWORK, network_id)))
 
-    def _send_samples(
+    def _add_endpoint_samples_to_diff(
         self, large: Mapping[NetworkGroup, GroupChange], moves: NetworkJoinsAndLeaves, diff: AssignmentDiff
     ) -> None:
-        diff.readers, diff.sampled = self.samples.updates_after_batch(large, moves, self._nodes_on_network), bool(large)
+        diff.readers, diff.sampled = (
+            self.samples.apply_batch_to_sessions(large, moves, self._nodes_on_network),
+            bool(large),
+        )
         for network_id in {group.network_id for group, change in large.items() if change.withdraws}:
             if network_id == self._ingress_id:
                 diff.all_must_acknowledge = True
@@ -326,7 +329,7 @@ class AssignmentTracker:
             return list(self.snapshot.nodes.ids())
         return self._needs.nodes_needing((kinds.NETWORK, network_id))
 
-    def _send_needed_objects(self, diff: AssignmentDiff) -> NetworkJoinsAndLeaves:
+    def _add_needed_objects_to_diff(self, diff: AssignmentDiff) -> NetworkJoinsAndLeaves:
         """Adds to `diff` the objects that each node newly needs, and the removal of those that it no longer needs.
 
         A network is added and removed together with its endpoints and services. Returns the nodes that joined or left each one.
@@ -336,7 +339,7 @@ class AssignmentTracker:
             if key == (kinds.NETWORK, self._ingress_id) or not (began or ceased):
                 continue
             is_network = key[0] is kinds.NETWORK
-            content = self._serialize_object(key)
+            content = self._serialize_object_with_endpoints(key)
             _add_to_diff(content, began, diff)
             if is_network:
                 diff.joined.update(began)
@@ -346,7 +349,7 @@ class AssignmentTracker:
                 _add_to_diff({gone: wire.removal_fragment(gone) for gone in (*content, *changed)}, ceased, diff)
         return moves
 
-    def _serialize_object(self, key: Key) -> Fragments:
+    def _serialize_object_with_endpoints(self, key: Key) -> Fragments:
         """The serialized object and, for a network, its endpoints and services.
 
         The result is empty for registry credentials that do not exist, because most services have none.

@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.dispatcher.assignments.needs import STEP
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import Faults
-from orchestrator.core.store.tables import reported_volumes
+from orchestrator.core.store.tables import reported_volume_names
 
 
 class VolumeLocations:
@@ -41,7 +41,7 @@ class VolumeLocations:
             volume = snapshot.table(kinds.VOLUME).get(volume_id)
             before = after = self._locations.pop(volume_id, frozenset())
             with self._faults.guard(STEP, kinds.VOLUME, volume_id):
-                after = self._nodes_that_must_know(volume) if volume is not None else frozenset()
+                after = self._nodes_that_must_receive(volume) if volume is not None else frozenset()
             if after:
                 self._locations[volume_id] = after
             if before != after:
@@ -51,7 +51,7 @@ class VolumeLocations:
     def _update_reported_volumes(self, node: types.Node | None, node_id: str) -> frozenset[str]:
         """Records which volumes the node reports, and returns the names that were added to or removed from its report."""
         before = self._reported.pop(node_id, frozenset())
-        after = frozenset(reported_volumes(node)) if node is not None else frozenset()
+        after = frozenset(reported_volume_names(node)) if node is not None else frozenset()
         if after:
             self._reported[node_id] = after
         for name in before - after:
@@ -62,7 +62,7 @@ class VolumeLocations:
             self._reporting_nodes.setdefault(name, set()).add(node_id)
         return before ^ after
 
-    def _nodes_that_must_know(self, volume: types.Volume) -> frozenset[str]:
+    def _nodes_that_must_receive(self, volume: types.Volume) -> frozenset[str]:
         if not volume.HasField("home") and not is_single_writer(volume.spec):
             return frozenset()
         if volume.HasField("namesake"):

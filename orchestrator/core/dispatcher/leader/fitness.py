@@ -122,7 +122,7 @@ class UnfitNodeDetector:
 
         is_complete = steady >= suspicion.round_began + SHORTEST_ROUND and was_heard(node)
         if is_complete and fault.kind == HostFault.KIND_TUNNELS:
-            witnesses = _unreachable_neighbours(snapshot, node, now)
+            witnesses = _unexpectedly_unreachable_neighbours(snapshot, node, now)
             is_complete = sum(map(was_heard, witnesses)) >= min(WITNESSES, len(witnesses)) > 0
         if is_complete:
             suspicion.rounds, suspicion.round_began = suspicion.rounds + 1, steady
@@ -145,16 +145,16 @@ class UnfitNodeDetector:
         """Why an unfit node stays in service: no proxy is fit, or too many nodes have faults. UNSPECIFIED if it does not."""
         if self._last_proxies is None:
             proxies = proxy_nodes(snapshot)
-            self._last_proxies = set() if any(map(_can_serve_visitors, proxies)) else {each.id for each in proxies}
+            self._last_proxies = set() if any(map(_is_working_proxy, proxies)) else {each.id for each in proxies}
         if node.id in self._last_proxies:
             return Unfitness.SPARED_LAST_PROXY
         return (
             Unfitness.SPARED_TOO_MANY
-            if self._is_fault_too_widespread(snapshot, node, now)
+            if self._may_share_fault_with_other_nodes(snapshot, node, now)
             else Unfitness.SPARED_UNSPECIFIED
         )
 
-    def _is_fault_too_widespread(self, snapshot: Snapshot, node: Node, now: float) -> bool:
+    def _may_share_fault_with_other_nodes(self, snapshot: Snapshot, node: Node, now: float) -> bool:
         """Whether the node must stay in service, because its fault may have a cause that other nodes share.
 
         This is assumed if more than a third of the live nodes are faulty. For broken tunnels, it is also assumed if fewer than
@@ -168,7 +168,10 @@ class UnfitNodeDetector:
             return True
         if node.description.fault.kind != HostFault.KIND_TUNNELS:
             return False
-        return sum(not _has_fault_or_verdict(each) for each in _unreachable_neighbours(snapshot, node, now)) < WITNESSES
+        return (
+            sum(not _has_fault_or_verdict(each) for each in _unexpectedly_unreachable_neighbours(snapshot, node, now))
+            < WITNESSES
+        )
 
 
 def _has_fault_or_verdict(node: Node) -> bool:
@@ -179,14 +182,14 @@ def _has_heartbeat(node: Node) -> bool:
     return node.status.state == NODE_STATE_READY or is_out_of_service(node)
 
 
-def _can_serve_visitors(proxy: Node) -> bool:
+def _is_working_proxy(proxy: Node) -> bool:
     is_ready = proxy.status.state == NODE_STATE_READY and not proxy.description.shutting_down
     return is_ready and not (
         _has_fault_or_verdict(proxy) or cannot_run_proxy(proxy) or why_cannot_hold_floating_address(proxy)
     )
 
 
-def _unreachable_neighbours(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
+def _unexpectedly_unreachable_neighbours(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
     """The neighbours that the node cannot reach, although their tunnels to it should work.
 
     A tunnel is not expected to work for TUNNEL_SETTLE_TIME seconds after either node became ready or the ingress network

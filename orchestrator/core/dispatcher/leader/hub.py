@@ -60,7 +60,7 @@ WATERMARK_INTERVAL = 0.05  # seconds between two announcements, after a burst
 COMMIT_RETRY_DELAY = 0.2
 
 
-class RelayedManager(Protocol):
+class RelayingFollower(Protocol):
     """A follower that relays its sessions to this leader."""
 
     manager_id: str
@@ -103,7 +103,7 @@ class LeaderSide:
         self._leases = LeaseGranter(lambda timeout: transactions.barrier(timeout=timeout), hub.store_snapshot)
         self._down: set[str] = set()  # nodes that this leader declared down
         self._leaving: set[str] = set()  # nodes that announced in their current session that they leave
-        self._relays: dict[str, RelayedManager] = {}
+        self._relays: dict[str, RelayingFollower] = {}
         self._expected: dict[str, float] = {}  # node → time until which the watermark waits for its first session
         self._statuses_waiting = asyncio.Event()
         self._intents_waiting = asyncio.Event()
@@ -111,7 +111,7 @@ class LeaderSide:
         self._is_writing_nodes = False
         self._descriptions_written = WeakValueDictionary[str, asyncio.Event]()  # by node id
         self._watermark_stale = asyncio.Event()
-        self._check_needed = Pulse()  # wakes `_check_liveness` before its next heartbeat
+        self._check_needed = Pulse()  # wakes `_check_nodes_and_send_heartbeats` before its next heartbeat
         self._give_live_nodes_time_to_connect(now)
 
     def _give_live_nodes_time_to_connect(self, now: float) -> None:
@@ -276,7 +276,7 @@ class LeaderSide:
             if node is not None:
                 self._queue_node_change(node_id, NodeReady(active.boot_id, node.description))
 
-    def relay_opened(self, relay: RelayedManager) -> None:
+    def relay_opened(self, relay: RelayingFollower) -> None:
         """Registers the connection of a follower. This replaces an older connection of the same follower."""
         self._relays[relay.manager_id] = relay
         relay.send_heartbeat(self.period, self._hub.clock.wall())
@@ -286,7 +286,7 @@ class LeaderSide:
         """Extends the heartbeat deadlines of a silent follower's nodes, so that they have time to find another manager."""
         self._liveness.record_lost_follower(manager_id, self._hub.clock.monotonic())
 
-    def relay_closed(self, relay: RelayedManager) -> None:
+    def relay_closed(self, relay: RelayingFollower) -> None:
         """Deactivates the sessions of a follower whose connection has ended.
 
         The follower announces them again when it reconnects."""
@@ -295,7 +295,7 @@ class LeaderSide:
         del self._relays[relay.manager_id]
         self._liveness.record_lost_follower(relay.manager_id, self._hub.clock.monotonic())
         self._check_needed.beat()
-        for claim in self._registry.end_sessions_of_manager(relay.manager_id):
+        for claim in self._registry.deactivate_sessions_of_manager(relay.manager_id):
             self._acknowledgements.remove_node(claim.node_id)
         self._watermark_stale.set()
 
@@ -316,7 +316,7 @@ class LeaderSide:
         """Runs the leader's loops until this manager stops being the leader."""
         try:
             async with asyncio.TaskGroup() as group:
-                group.create_task(self._check_liveness())
+                group.create_task(self._check_nodes_and_send_heartbeats())
                 group.create_task(self._write_statuses())
                 group.create_task(self._write_nodes())
                 group.create_task(self._announce_watermark())
@@ -326,7 +326,7 @@ class LeaderSide:
             for relay in self._relays.values():
                 relay.close()
 
-    async def _check_liveness(self) -> None:
+    async def _check_nodes_and_send_heartbeats(self) -> None:
         """Checks in each tick which nodes are down or unfit, and sends the leader's heartbeats to the followers.
 
         While no node is late or faulty and no write or acknowledgement is pending, this loop wakes only to send heartbeats.
@@ -334,11 +334,11 @@ class LeaderSide:
         nodes, next_beat = None, 0.0
         while True:
             now = self._hub.clock.monotonic()
-            self._update_heartbeat_period(now)
+            self._update_period_and_record_own_heartbeat(now)
             if nodes is not self._hub.snapshot.nodes:
                 nodes = self._hub.snapshot.nodes
                 self._forget_removed_nodes()
-            late = self._liveness.late_nodes(now)
+            late = self._liveness.late_or_disconnected_nodes(now)
             self._declare_silent_nodes_down(late, now)
             self._acknowledgements.count_tick(alive=self._slow_nodes.answering_nodes)
             self._update_unfit_nodes(now)
@@ -379,7 +379,7 @@ class LeaderSide:
         for node_id in self._fitness.nodes_out_of_service():
             self._acknowledgements.remove_node(node_id)
 
-    def _update_heartbeat_period(self, now: float) -> None:
+    def _update_period_and_record_own_heartbeat(self, now: float) -> None:
         period = self._hub.preferred_period()
         if period != self._liveness.period:
             self._liveness.change_period(period, now)
@@ -427,7 +427,7 @@ class LeaderSide:
                 next_write_at = now() + STATUS_BATCH_DELAY
                 committed = False
                 try:
-                    await self._wait_for_descriptions(batch)
+                    await self._wait_for_node_descriptions_to_be_written(batch)
                     committed = await self._commit_statuses(status_changes(self._hub.snapshot, batch))
                 finally:  # also if the leadership ends meanwhile
                     if not committed:
@@ -435,7 +435,7 @@ class LeaderSide:
                 if committed:
                     self._acknowledge_statuses(batch)
 
-    async def _wait_for_descriptions(self, batch: StatusBatch) -> None:
+    async def _wait_for_node_descriptions_to_be_written(self, batch: StatusBatch) -> None:
         """If tasks have ended in this batch, waits for the pending write of their nodes' descriptions.
 
         A node's description may show why the task failed, for example that a plugin is down. The scheduler needs to know
@@ -485,6 +485,6 @@ class LeaderSide:
             written.set()
 
 
-def reporter_name_of_relay(relay: RelayedManager) -> str:
+def reporter_name_of_relay(relay: RelayingFollower) -> str:
     """The name that identifies this follower's connection in the status queue, so that it gets its acknowledgements."""
     return f"relay/{relay.manager_id}/{relay.number}"

@@ -14,7 +14,7 @@ from swarm.basics.names import HOST_SHUT_DOWN
 from swarm.rules.task_causes import is_out_of_service, why_unfit
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.identity.membership import use_mesh_address
+from orchestrator.core.identity.membership import use_mesh_address_if_behind_nat
 from orchestrator.core.queries.renamed_hosts import record_former_host_name
 from orchestrator.core.store import Snapshot, Update, copy_of
 from orchestrator.core.volumes.given_volumes import given_volumes_after_report
@@ -149,7 +149,7 @@ def _mark_ready(node: types.Node, ready: NodeReady, now: float, epoch: int) -> N
     if not node.description.address:
         node.description.address = old_address
     record_former_host_name(node, old_name, now)
-    use_mesh_address(node)
+    use_mesh_address_if_behind_nat(node)
     if old_address not in ("", node.description.address):
         status.moved_at.CopyFrom(timestamp(now))
 

@@ -99,7 +99,7 @@ class SessionRegistry:
         sessions.active = None
         return True
 
-    def end_sessions_of_manager(self, manager_id: str) -> list[SessionClaim]:
+    def deactivate_sessions_of_manager(self, manager_id: str) -> list[SessionClaim]:
         """Deactivates the sessions of a manager whose connection broke, and returns them."""
         ended = [each.active for each in self._nodes.values() if each.active and each.active.via == manager_id]
         for claim in ended:

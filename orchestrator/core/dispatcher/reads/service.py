@@ -92,7 +92,9 @@ class SessionReads(SessionReadsServicer):
         reads = partial(NodeReads, method=read.method, timeout=timeout, volume_reports=read.is_reported)
         batches = [reads(items=items) for items in _split_by_size(elsewhere)]
         tasks = [
-            asyncio.create_task(_ask_manager(other, each, pass_on_once)) for other in self.others() for each in batches
+            asyncio.create_task(_read_through_other_manager(other, each, pass_on_once))
+            for other in self.others()
+            for each in batches
         ]
         try:
             await self._local.ask(reads(items=here), pass_on_once)
@@ -109,7 +111,9 @@ class SessionReads(SessionReadsServicer):
                     yield ReadResults(results=batch)
 
 
-async def _ask_manager(channel: grpc.aio.Channel, reads: NodeReads, found: Callable[[ReadResult], None]) -> None:
+async def _read_through_other_manager(
+    channel: grpc.aio.Channel, reads: NodeReads, found: Callable[[ReadResult], None]
+) -> None:
     call = SessionReadsStub(channel).Read(reads)
     try:
         with contextlib.suppress(grpc.aio.AioRpcError, TimeoutError):

@@ -62,7 +62,7 @@ class RelayClient:
         self._rng = rng
         self._queue: asyncio.Queue[dispatcher.RelayUp] | None = None
         self._heard: set[str] = set()
-        self._beat = Alarm(self._send_heartbeat)
+        self._beat = Alarm(self._send_heartbeat_and_schedule_next)
         self._beat_sent_at = self._beat_due_at = -math.inf  # by the event loop's clock; none is due without a stream
         self._advanced = Pulse()  # the store's index may have risen
         self._applied_indexes: dict[str, int] = {}
@@ -77,25 +77,25 @@ class RelayClient:
 
     def session_started(self, session: AgentSession, *, resumed: bool) -> None:
         if not resumed:  # `_run_one_stream` announces the earlier sessions
-            self._send(self._session_message(session, resumed=False))
+            self._queue_or_abandon_stream(self._session_message(session, resumed=False))
 
     def session_ended(self, session: AgentSession) -> None:
         self._heard.discard(session.node_id)
         relayed = dispatcher.RelaySession(node_id=session.node_id, session_id=session.session_id, ended=True)
-        self._send(dispatcher.RelayUp(session=relayed))
+        self._queue_or_abandon_stream(dispatcher.RelayUp(session=relayed))
 
     def agent_refused(self, node_id: str, version: str, feature_level: int) -> None:
         refusal = dispatcher.RelayRefusal(node_id=node_id, version=version, feature_level=feature_level)
-        self._send(dispatcher.RelayUp(refusal=refusal))
+        self._queue_or_abandon_stream(dispatcher.RelayUp(refusal=refusal))
 
     def node_leaving(self, session: AgentSession) -> None:
-        self._send(self._session_message(session, resumed=True))
+        self._queue_or_abandon_stream(self._session_message(session, resumed=True))
 
     def description_changed(self, session: AgentSession) -> None:
         relayed = dispatcher.RelayDescription(
             node_id=session.node_id, session_id=session.session_id, description=session.hello.description
         )
-        self._send(dispatcher.RelayUp(description=relayed))
+        self._queue_or_abandon_stream(dispatcher.RelayUp(description=relayed))
 
     def heartbeat_received(self, node_id: str) -> None:
         self._heard.add(node_id)
@@ -109,7 +109,7 @@ class RelayClient:
 
     def lease_requested(self, session: AgentSession, request: int) -> None:
         relayed = dispatcher.RelayLeaseRequest(node_id=session.node_id, session_id=session.session_id, request=request)
-        self._send(dispatcher.RelayUp(lease_request=relayed))
+        self._queue_or_abandon_stream(dispatcher.RelayUp(lease_request=relayed))
 
     def changes_applied(self, node_id: str, index: int) -> None:
         self._applied_indexes[node_id] = index
@@ -121,7 +121,7 @@ class RelayClient:
     def statuses_queued(self) -> None:
         self._statuses_waiting.set()
 
-    def _send(self, message: dispatcher.RelayUp) -> None:
+    def _queue_or_abandon_stream(self, message: dispatcher.RelayUp) -> None:
         if self._queue is None:
             return
         if self._queue.qsize() >= MAXIMUM_QUEUE:
@@ -161,16 +161,16 @@ class RelayClient:
         """Opens a stream to the leader, announces all sessions, and relays their reports. Raises Unavailable when it breaks."""
         queue: asyncio.Queue[dispatcher.RelayUp] = asyncio.Queue()
         self._queue, self._responded = queue, asyncio.Event()
-        self._send(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id)))
+        self._queue_or_abandon_stream(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id)))
         for session in self._hub.sessions():
-            self._send(self._session_message(session, resumed=True))
+            self._queue_or_abandon_stream(self._session_message(session, resumed=True))
             self._applied_indexes[session.node_id] = session.applied_index(self._hub.assignments.index)
             self._heard.add(session.node_id)
         self._applied_indexes_waiting.set()
         try:
             async with self._open_channel() as channel:
                 call = start_call(DispatcherRelayStub(channel).Relay, self._outgoing_messages(queue))
-                await self._send_and_receive(call)
+                await self._exchange_until_stream_ends(call)
         finally:
             self._queue = None
             for batch in reversed(self._batches):  # newest first, so that newer statuses win
@@ -188,11 +188,11 @@ class RelayClient:
                 size += message.more[-1].ByteSize()
             yield message
 
-    async def _send_and_receive(self, call: Any) -> None:
+    async def _exchange_until_stream_ends(self, call: Any) -> None:
         """Sends the agents' reports and handles the leader's messages. Raises Unavailable when the stream ends."""
         try:
             async with asyncio.TaskGroup() as group:
-                self._send_heartbeat()
+                self._send_heartbeat_and_schedule_next()
                 loops = self._send_applied_indexes, self._repeat_applied_indexes, self._send_statuses
                 senders = [group.create_task(loop()) for loop in loops]
                 reason = await self._receive_messages(call)
@@ -248,12 +248,12 @@ class RelayClient:
             case _:
                 pass  # a message of a newer version
 
-    def _send_heartbeat(self) -> None:
+    def _send_heartbeat_and_schedule_next(self) -> None:
         """Tells the leader which nodes were heard, and schedules the next heartbeat.
 
         `heartbeat_received` moves the next heartbeat to an earlier time if a node is heard meanwhile.
         """
-        self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
+        self._queue_or_abandon_stream(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
         self._heard.clear()
         pause = FOLLOWER_BEAT if self._hub.session_count else aligned(LEADER_BEAT)
         self._beat_sent_at = asyncio.get_running_loop().time()
@@ -287,7 +287,7 @@ class RelayClient:
             acks = [dispatcher.RelayAcks.Ack(node_id=id_, index=index) for id_, index in self._applied_indexes.items()]
             self._applied_indexes.clear()
             if acks:
-                self._send(dispatcher.RelayUp(acks=dispatcher.RelayAcks(acks=acks)))
+                self._queue_or_abandon_stream(dispatcher.RelayUp(acks=dispatcher.RelayAcks(acks=acks)))
                 await pace.pause()
 
     async def _send_statuses(self) -> None:
@@ -301,7 +301,7 @@ class RelayClient:
                 self._batches.append(batch)
                 self._batch_done.clear()
                 relayed = dispatcher.RelayStatuses(sequence=batch.number, nodes=batch.by_node())
-                self._send(dispatcher.RelayUp(statuses=relayed))
+                self._queue_or_abandon_stream(dispatcher.RelayUp(statuses=relayed))
                 while len(self._batches) >= MAX_IN_FLIGHT:
                     await self._batch_done.wait()
                     self._batch_done.clear()

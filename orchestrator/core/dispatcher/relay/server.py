@@ -41,26 +41,28 @@ class RelayConnection:
         self._period = 0.0
 
     def acknowledge_statuses(self, sequence: int) -> None:
-        self._queue_message(dispatcher.RelayDown(status_ack=dispatcher.StatusAck(sequence=sequence)))
+        self._queue_or_close_if_full(dispatcher.RelayDown(status_ack=dispatcher.StatusAck(sequence=sequence)))
 
     def send_watermark(self, index: int) -> None:
-        self._queue_message(dispatcher.RelayDown(watermark=dispatcher.Watermark(index=index)))
+        self._queue_or_close_if_full(dispatcher.RelayDown(watermark=dispatcher.Watermark(index=index)))
 
     def end_session(self, node_id: str, session_id: str, end: dispatcher.SessionEnd) -> None:
         superseded = dispatcher.RelaySupersede(node_id=node_id, session_id=session_id, end=end)
-        self._queue_message(dispatcher.RelayDown(supersede=superseded))
+        self._queue_or_close_if_full(dispatcher.RelayDown(supersede=superseded))
 
     def send_leases(self, session_id: str, leases: dispatcher.Leases) -> None:
-        self._queue_message(dispatcher.RelayDown(leases=dispatcher.RelayLeases(session_id=session_id, leases=leases)))
+        self._queue_or_close_if_full(
+            dispatcher.RelayDown(leases=dispatcher.RelayLeases(session_id=session_id, leases=leases))
+        )
 
     def send_heartbeat(self, period: float, now: float) -> None:
         if period != self._period:
             self._period = period
-            self._queue_message(dispatcher.RelayDown(heartbeat_period=duration(period)))
+            self._queue_or_close_if_full(dispatcher.RelayDown(heartbeat_period=duration(period)))
         else:
-            self._queue_message(dispatcher.RelayDown(leader_alive=timestamp(now)))
+            self._queue_or_close_if_full(dispatcher.RelayDown(leader_alive=timestamp(now)))
 
-    def _queue_message(self, message: dispatcher.RelayDown) -> None:
+    def _queue_or_close_if_full(self, message: dispatcher.RelayDown) -> None:
         if self.queue.qsize() < MAXIMUM_QUEUE:
             self.queue.put_nowait(message)
         else:

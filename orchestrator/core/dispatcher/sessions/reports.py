@@ -19,7 +19,7 @@ MAX_WORD = 256  # characters of a hostname or a boot id
 _CONTAINER_ID = re.compile("[0-9a-f]{64}")
 
 
-def check_hello(hello: dispatcher.SessionHello) -> None:
+def shorten_and_check_hello(hello: dispatcher.SessionHello) -> None:
     """Shortens the node's description in the agent's first message (its *hello*), in place.
 
     Raises InvalidArgument if the message is malformed or still too large.
@@ -37,7 +37,7 @@ def shorten_and_check_description(description: types.NodeDescription) -> None:
     Raises InvalidArgument if the description is malformed or still too large.
     """
     description.CopyFrom(fit_description(description))
-    _drop_invalid_volumes(description)
+    _drop_volumes_with_invalid_names(description)
     if description.ByteSize() > MAX_DESCRIPTION_BYTES:
         raise InvalidArgument(
             f"the node's description has {description.ByteSize()} bytes, but the limit is {MAX_DESCRIPTION_BYTES}; "
@@ -61,7 +61,7 @@ def shorten_and_check_description(description: types.NodeDescription) -> None:
             raise InvalidArgument(f"the node's {title} {text[:MAX_WORD]!r} contains control characters; remove them")
 
 
-def _drop_invalid_volumes(description: types.NodeDescription) -> None:
+def _drop_volumes_with_invalid_names(description: types.NodeDescription) -> None:
     """Removes the reported volumes whose names are invalid.
 
     The managers may send a reported name to other nodes, to move or copy the volume, and those nodes use it in a file path."""
@@ -98,7 +98,7 @@ def _displayed_texts(description: types.NodeDescription) -> Iterator[tuple[str, 
         yield "resource", " ".join((resource.kind, *resource.ids, *resource.aliases))
 
 
-def shorten_status(status: types.TaskStatus) -> types.TaskStatus:
+def shorten_and_check_status(status: types.TaskStatus) -> types.TaskStatus:
     """Returns the status, shortened if it is too large.
 
     Raises InvalidArgument if it is still too large after that.

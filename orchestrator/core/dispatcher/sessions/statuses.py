@@ -16,7 +16,7 @@ from swarm.basics.errors import ResourceExhausted
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.dispatcher.sessions.reports import shorten_status
+from orchestrator.core.dispatcher.sessions.reports import shorten_and_check_status
 from orchestrator.core.store import SetTaskStatus, Snapshot, states
 
 MAXIMUM_PENDING = 100_000  # tasks with a waiting status: about 30 MB
@@ -72,7 +72,7 @@ class StatusQueue:
                 f"{len(self._pending)} task statuses are still waiting to be committed on this manager; try again later"
             )
         for update in updates:
-            self._queue_status_unless_outdated(update.task_id, node_id, shorten_status(update.status))
+            self._queue_status_unless_outdated(update.task_id, node_id, shorten_and_check_status(update.status))
         self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
 
     def _queue_status_unless_outdated(self, task_id: str, node_id: str, status: types.TaskStatus) -> None:

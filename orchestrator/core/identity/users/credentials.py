@@ -46,7 +46,7 @@ def _hash_of_token(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()
 
 
-def user_of_credential(snapshot: Snapshot, credential: Credential | None, now: float) -> User | None:
+def user_of_valid_credential(snapshot: Snapshot, credential: Credential | None, now: float) -> User | None:
     """The credential's user. None if the credential has expired, or if the user was removed."""
     if credential is None or seconds_of(credential.expires_at) <= now:
         return None
@@ -56,7 +56,7 @@ def user_of_credential(snapshot: Snapshot, credential: Credential | None, now: f
 def verify_token(snapshot: Snapshot, token: str, now: float) -> tuple[User, Credential]:
     """Returns the token's user and credential. Raises Unauthenticated if the token is unknown, expired or revoked."""
     credential = snapshot.table(kinds.CREDENTIAL).get(token[:ID_LENGTH])
-    user = user_of_credential(snapshot, credential, now)
+    user = user_of_valid_credential(snapshot, credential, now)
     if credential is None or user is None or not hmac.compare_digest(credential.secret_hash, _hash_of_token(token)):
         raise Unauthenticated(
             "the invitation or token was used already, has expired or was revoked; ask an administrator for a new one"
@@ -66,7 +66,7 @@ def verify_token(snapshot: Snapshot, token: str, now: float) -> tuple[User, Cred
 
 def valid_credentials(snapshot: Snapshot, now: float) -> list[Credential]:
     """The credentials that still let a user in, in the order in which they expire."""
-    valid = (each for each in snapshot.table(kinds.CREDENTIAL) if user_of_credential(snapshot, each, now))
+    valid = (each for each in snapshot.table(kinds.CREDENTIAL) if user_of_valid_credential(snapshot, each, now))
     return sorted(valid, key=lambda each: (seconds_of(each.expires_at), each.id))
 
 
@@ -82,7 +82,7 @@ def store_credential_and_drop_expired(snapshot: Snapshot, new: Credential, now: 
     useless = [
         Remove(kinds.CREDENTIAL, each.id)
         for each in snapshot.table(kinds.CREDENTIAL)
-        if not user_of_credential(snapshot, each, now)
+        if not user_of_valid_credential(snapshot, each, now)
         and seconds_of(each.kept_until) <= now
         and each.id not in kept_for_listing
     ]
@@ -104,12 +104,12 @@ def end_all(snapshot: Snapshot) -> list[Change]:
     return [end(each) for each in snapshot.table(kinds.CREDENTIAL) if each.HasField("expires_at")]
 
 
-def guard_against_revocation(snapshot: Snapshot, session_id: str, now: float) -> Change:
+def change_that_fails_if_session_ends(snapshot: Snapshot, session_id: str, now: float) -> Change:
     """A change that writes the session back unchanged, so that its transaction fails if the session is revoked meanwhile.
 
     So a session cannot create a login link while it is being revoked. Raises Unauthenticated if it has already ended."""
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)
-    if session is None or not user_of_credential(snapshot, session, now):
+    if session is None or not user_of_valid_credential(snapshot, session, now):
         raise Unauthenticated(f"your session has ended; {LOG_IN_AGAIN}")
     return Update(copy_of(session))
 

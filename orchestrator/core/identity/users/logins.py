@@ -98,7 +98,7 @@ def _stored_user_for_claims(snapshot: Snapshot, provider: IdentityProvider, clai
     return next((user for user in users_of(snapshot, provider) if user.account.subject == claims["sub"]), None)
 
 
-def update_groups(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> list[Change]:
+def changes_to_update_user_groups(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> list[Change]:
     """The change that stores the groups that the provider now reports for a known user.
 
     Commit it in its own transaction. If the user has lost a group, earlier sessions then lose its rights even if this
@@ -111,7 +111,7 @@ def update_groups(snapshot: Snapshot, provider: IdentityProvider, claims: Claims
     return [Update(changed)]
 
 
-def lock_out(snapshot: Snapshot, user: User) -> list[Change]:
+def disable_user_and_end_credentials(snapshot: Snapshot, user: User) -> list[Change]:
     """Disables the user, removes the user's own rights, and ends all sessions and tokens. Rights from groups stay."""
     changed = copy_of(user)
     changed.spec.CopyFrom(UserSpec(name=user.spec.name, labels=user.spec.labels, disabled=True))

@@ -5,7 +5,7 @@ from swarm.identity.peers import JOINING_GRACE, LOG_IN_AGAIN, Peer, Role
 from swarm.identity.users import holding, rights_of
 from swarm.v1.users_pb2 import Identity, IdentityProvider, Rights, User
 
-from orchestrator.core.identity.users.credentials import user_of_credential
+from orchestrator.core.identity.users.credentials import user_of_valid_credential
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams.sources import USER_PREFIX, with_source_rights
 
@@ -32,7 +32,7 @@ def with_current_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
     credential = snapshot.table(kinds.CREDENTIAL).get(peer.session)
     if credential is None and snapshot.index < peer.session_index and now < peer.issued_at + JOINING_GRACE:
         raise Unavailable("this manager has not received your login yet; try again")
-    user = user_of_credential(snapshot, credential, now)
+    user = user_of_valid_credential(snapshot, credential, now)
     if user is None or user.spec.disabled:
         raise Unauthenticated(f"the session of {peer.name!r} has ended; {LOG_IN_AGAIN}")
     return holding(peer, granted_rights(snapshot, user))

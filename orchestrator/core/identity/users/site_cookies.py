@@ -36,7 +36,7 @@ def add_login_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str
     if not re.fullmatch(r"[a-z0-9._-]{1,253}", host):
         raise InvalidArgument("the site's host name is not a valid domain")
     session = _session_of_code(snapshot, code)
-    teams, admitted = _user_and_teams_of_session(snapshot, session).teams, _admitted_teams(snapshot, host)
+    teams, admitted = _user_and_teams_of_session(snapshot, session).teams, _teams_allowed_to_open_site(snapshot, host)
     if not admitted or (ADMINS not in teams and admitted.isdisjoint(teams)):
         raise PermissionDenied(f"your teams may not open {host}; ask an administrator")
     cookies = [each for each in session.site_cookies if seconds_of(each.expires_at) > now]
@@ -95,7 +95,7 @@ def _user_and_teams_of_session(snapshot: Snapshot, session: Credential) -> Proxy
     return ProxyLogin(id=session.id, user=user.spec.name, teams=sorted(teams))
 
 
-def _admitted_teams(snapshot: Snapshot, host: str) -> set[str]:
+def _teams_allowed_to_open_site(snapshot: Snapshot, host: str) -> set[str]:
     """The teams that may open a host: the values of `login` in the routes that serve it."""
     domain = host if snapshot.services.with_domain(host) else WILDCARD + host.partition(".")[2]
     routes = (

@@ -26,7 +26,7 @@ def check_user_spec(spec: UserSpec) -> None:
     check_rights(spec.rights)
     if not spec.HasField("jobs"):
         return
-    _check_issuer("--job-issuer", spec.jobs.issuer, spec.jobs.ca_pem)
+    _check_issuer_url_and_ca("--job-issuer", spec.jobs.issuer, spec.jobs.ca_pem)
     check_count("--job-claim", len(spec.jobs.claims), MAX_ENTRIES)
     for text in (*spec.jobs.claims, *spec.jobs.claims.values()):
         check_text("--job-claim", text, empty=False)
@@ -38,7 +38,7 @@ def check_user_spec(spec: UserSpec) -> None:
 
 
 def check_provider_spec(spec: IdentityProviderSpec) -> None:
-    _check_issuer("--issuer", spec.issuer, spec.ca_pem)
+    _check_issuer_url_and_ca("--issuer", spec.issuer, spec.ca_pem)
     check_text("--client-id", spec.client_id, empty=False)
     check_text("--device-client-id", spec.device_client_id)
     if spec.device_client_secret and not spec.device_client_id:
@@ -65,7 +65,7 @@ def is_secure_url(url: str) -> bool:
     return False
 
 
-def _check_issuer(flag: str, issuer: str, ca_pem: str) -> None:
+def _check_issuer_url_and_ca(flag: str, issuer: str, ca_pem: str) -> None:
     if not is_secure_url(issuer) or "?" in issuer or "#" in issuer:
         raise InvalidArgument(
             f"{flag}: write the issuer's URL with HTTPS and without @, ? or #, as in https://login.example.com"
@@ -89,7 +89,7 @@ def check_teams_exist(snapshot: Snapshot, spec: UserSpec | IdentityProviderSpec)
             raise NotFound(f"team {team[:80]!r} was not found; `swarmctl team ls` lists the teams")
 
 
-def check_no_members(snapshot: Snapshot, team: Team) -> None:
+def check_team_has_no_users_or_groups(snapshot: Snapshot, team: Team) -> None:
     """Raises InUse if users or groups belong to the team, because a later team of the same name would inherit them."""
     name = team.spec.name
     if users := sorted(each.spec.name for each in snapshot.table(kinds.USER) if name in _granted_teams(each.spec)):

@@ -22,14 +22,14 @@ def check_quorum_has_no_failover(snapshot: Snapshot, changes: Collection[Change]
 
     The changes are checked together, because one deployment may both turn the failover off and add the label."""
     written = [each.object for each in changes if isinstance(each, Create | Update)]
-    if not any(map(_has_failover_or_quorum, written)):
+    if not any(map(_is_failover_volume_or_quorum_member, written)):
         return
     known = set(_forbidden_failover_messages(snapshot))
     if new := [each for each in _forbidden_failover_messages(snapshot.with_changes(changes)) if each not in known]:
         raise FailedPrecondition(new[0])
 
 
-def _has_failover_or_quorum(written: object) -> bool:
+def _is_failover_volume_or_quorum_member(written: object) -> bool:
     if isinstance(written, Volume):
         return written.spec.copies.HasField("failover")
     return isinstance(written, Service) and quorum_of(written.spec) is not None

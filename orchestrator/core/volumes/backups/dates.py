@@ -15,7 +15,7 @@ def next_backup_timestamp(subjects: Iterable[Volume | Cluster], now: float) -> f
     return max([now, *(status.contents_at.seconds + 1 for status in here)])
 
 
-def last_complete_backup_at(status: BackupStatus, now: float) -> float:
+def last_backup_with_all_images_at(status: BackupStatus, now: float) -> float:
     """The time of the newest backup of the managers' state that includes all images that the swarm itself stores.
 
     0 if there is none, or if a wrong clock has made its age unknown."""

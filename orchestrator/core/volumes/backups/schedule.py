@@ -37,7 +37,7 @@ IMAGES_TIMEOUT = 300.0  # seconds after a restore in which nodes report that the
 Subject = Volume | Cluster
 
 
-def objects_with_backups(snapshot: Snapshot) -> Iterator[Subject]:
+def objects_with_backup_target(snapshot: Snapshot) -> Iterator[Subject]:
     """Everything that has scheduled backups: the swarm's own state, and volumes."""
     if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
         yield snapshot.cluster

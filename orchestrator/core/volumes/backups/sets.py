@@ -16,13 +16,13 @@ from swarm.basics.names import STACK_LABEL
 from swarm.specs.storage.backups import SCHEDULE
 from swarm.v1.types_pb2 import Volume
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.restores import is_half_restored
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.backups.dates import last_backup_at
 from orchestrator.core.volumes.backups.schedule import backup_due_at, scheduled_backup_at, why_backup_cannot_start
 from orchestrator.core.volumes.contents import known_contents
-from orchestrator.core.volumes.members import volumes_by_quorum
+from orchestrator.core.volumes.members import written_volume_names_by_quorum
 from orchestrator.core.volumes.primary_nodes import services_using_volume
 from orchestrator.stacks.states import has_outcome
 
@@ -58,7 +58,7 @@ def backup_owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
     return BackupOwner(min((spec.name for spec in specs), default=name))
 
 
-def stack_volumes_with_backups(snapshot: Snapshot, stack: str) -> list[Volume]:
+def stack_volumes_with_backup_target(snapshot: Snapshot, stack: str) -> list[Volume]:
     return [
         each
         for each in _volumes_with_backup_target(snapshot)
@@ -72,7 +72,7 @@ def backup_groups(snapshot: Snapshot) -> Iterator[tuple[BackupOwner, list[Volume
     schedules = {
         each.spec.name: each.spec.backups.schedule or SCHEDULE for each in _volumes_with_backup_target(snapshot)
     }
-    for names in volumes_by_quorum(snapshot).values():
+    for names in written_volume_names_by_quorum(snapshot).values():
         if members := sorted(names & schedules.keys()):
             schedules |= dict.fromkeys(members, schedules[members[0]])
     for volume in _volumes_with_backup_target(snapshot):
@@ -96,7 +96,7 @@ def last_complete_set_at(volumes: Sequence[Volume], now: float) -> float:
 def due_backup_sets(snapshot: Snapshot, now: float) -> Iterator[DueBackupSet]:
     """The sets of volumes whose backup is due. `now` is the wall-clock time."""
     due = [each for each in _volumes_with_backup_target(snapshot) if backup_due_at(snapshot, each) <= now]
-    if not due and not any(map(_was_last_backed_up_without_its_group, _volumes_with_backup_target(snapshot))):
+    if not due and not any(map(_needs_catch_up_backup_with_group, _volumes_with_backup_target(snapshot))):
         return
     for owner, volumes in backup_groups(snapshot):
         stack = owner.name if owner.is_stack else ""
@@ -106,7 +106,7 @@ def due_backup_sets(snapshot: Snapshot, now: float) -> Iterator[DueBackupSet]:
         is_partial = len(able) < len(volumes)
         has_recovered = (
             not is_partial
-            and any(map(_was_last_backed_up_without_its_group, able))
+            and any(map(_needs_catch_up_backup_with_group, able))
             and not any(each.backup.problem for each in able)
         )
         if has_recovered or any(scheduled_backup_at(snapshot, each) <= now for each in able):
@@ -128,7 +128,7 @@ def _volumes_with_backup_target(snapshot: Snapshot) -> list[Volume]:
     return sorted(found, key=lambda volume: volume.spec.name)
 
 
-def _was_last_backed_up_without_its_group(volume: Volume) -> bool:
+def _needs_catch_up_backup_with_group(volume: Volume) -> bool:
     """Whether the volume's newest backup was made without the rest of its group, so that a backup of all is due at once.
 
     False if the last attempt could back up the group's volumes only one by one (`set_problem`). The next attempt then waits
@@ -141,4 +141,4 @@ def _was_last_backed_up_without_its_group(volume: Volume) -> bool:
 def _is_stack_being_released_or_restored(snapshot: Snapshot, stack: str, now: float) -> bool:
     unfinished = (each for each in snapshot.releases.named(stack) if not has_outcome(each))
     is_releasing = any(now < seconds_of(each.meta.created_at) + RELEASE_WAIT for each in unfinished)
-    return is_releasing or is_half_restored(snapshot, stack_named(snapshot, stack))
+    return is_releasing or is_half_restored(snapshot, stored_stack_or_empty(snapshot, stack))

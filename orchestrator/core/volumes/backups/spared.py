@@ -23,27 +23,27 @@ def record_backup_for_verification(status: BackupStatus, interval: float, now: f
         progress, interval, now
     )  # a part that is due may be under way
     if not interval:
-        _restart_verification(progress)
+        _drop_candidate_and_reset_count(progress)
         progress.ClearField("verified_at")
     elif not (progress.HasField("candidate_at") and has_begun):
         progress.candidate_at.CopyFrom(Timestamp(seconds=status.contents_at.seconds))
     store_verification_progress(status, progress)
 
 
-def count_verified_part(progress: ReadBack, before: ReadBack) -> None:
+def record_part_result_for_candidate(progress: ReadBack, before: ReadBack) -> None:
     """Counts a part of the repository that was just read. After `PARTS` intact ones, the candidate backup is verified.
 
     A damaged part resets the count, and drops the candidate. `progress` has the part's result already. `before` is the
     progress when the reading began."""
     if progress.damage:
-        _restart_verification(progress)
+        _drop_candidate_and_reset_count(progress)
     elif progress.HasField("candidate_at") and progress.candidate_at == before.candidate_at:
         progress.intact_parts += 1
         if progress.intact_parts >= PARTS:
             progress.verified_at.CopyFrom(progress.candidate_at)
-            _restart_verification(progress)
+            _drop_candidate_and_reset_count(progress)
 
 
-def _restart_verification(progress: ReadBack) -> None:
+def _drop_candidate_and_reset_count(progress: ReadBack) -> None:
     progress.ClearField("candidate_at")
     progress.intact_parts = 0

@@ -89,9 +89,9 @@ def route_probes(snapshot: Snapshot, rehearsal: Release) -> Iterator[RouteProbe]
     for route, service, check in _routes_to_check(snapshot, rehearsal):
         if route in originals and rehearsal.rehearsal.stage != Rehearsal.STAGE_ROLLBACK:
             spec, original_check = originals[route]
-            if task := _serving_task(snapshot, spec.name):
+            if task := _serving_non_canary_task(snapshot, spec.name):
                 yield RouteProbe(route + _IN_PRODUCTION, task, original_check)
-        if task := _serving_task(snapshot, service.spec.name):
+        if task := _serving_non_canary_task(snapshot, service.spec.name):
             yield RouteProbe(route, task, check)
 
 
@@ -111,7 +111,7 @@ def judge_routes(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, i
             text += f" (before the update: {before})"
         elif production:
             text += f" (production: {production})"
-        task = _serving_task(snapshot, service.spec.name) or types.Task()
+        task = _serving_non_canary_task(snapshot, service.spec.name) or types.Task()
         started_at = min(served_at, seconds_of(task.status.running_since) or served_at)
         timeout = start_timeout(service.spec) or DEFAULT_START_TIMEOUT
         deadline = max(started_at + timeout, served_at + min(timeout, RECONNECT_TIMEOUT))
@@ -179,7 +179,7 @@ def _status_rank(status: int) -> int:
     return max(_GOOD, status // 100) if status else _SILENT
 
 
-def _serving_task(snapshot: Snapshot, name: str) -> types.Task | None:
+def _serving_non_canary_task(snapshot: Snapshot, name: str) -> types.Task | None:
     for task in snapshot.tasks.of_service((service_named(snapshot, name) or types.Service()).id):
         node = snapshot.nodes.get(task.node_id)
         if is_serving(task) and not task.canary and node and node.status.state != types.NODE_STATE_DOWN:

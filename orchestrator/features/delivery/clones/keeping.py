@@ -91,28 +91,38 @@ class CloneKeeper:
         for stack in snapshot.table(kinds.STACK):
             name = f"clones and expiry of stack {stack.spec.name}"
             if removal.is_due_for_removal(snapshot, stack, now):
-                yield ObjectJob(name, partial(self._run_step, stack.id, self._continue_removal), (stack.id, "remove"))
+                yield ObjectJob(
+                    name, partial(self._run_step_and_wait, stack.id, self._continue_removal), (stack.id, "remove")
+                )
             elif removal.reason_to_abandon_clone(snapshot, stack, now):
-                yield ObjectJob(name, partial(self._run_step, stack.id, self._abandon_clone), (stack.id, "abandon"))
+                yield ObjectJob(
+                    name, partial(self._run_step_and_wait, stack.id, self._abandon_clone), (stack.id, "abandon")
+                )
             elif not are_clone_volumes_filled(stack.copy) and not stack.copy.error:
-                yield ObjectJob(name, partial(self._run_step, stack.id, self._fill_volumes), (stack.id, "fill"))
+                yield ObjectJob(
+                    name,
+                    partial(self._run_step_and_wait, stack.id, self._fill_volumes_or_abandon_clone),
+                    (stack.id, "fill"),
+                )
                 ends = (silence_deadline(snapshot.nodes.get(each.node_id), now) for each in stack.copy.volumes)
                 if (at := earliest(ends)) is not None:  # then the clone is abandoned
                     yield ObjectJob(f"silent nodes of stack {stack.spec.name}", partial(asyncio.sleep, at - now), at)
             elif rehearsals.is_scheduled_rehearsal_due(snapshot, stack, now):
                 yield ObjectJob(
-                    name, partial(self._run_step, stack.id, self._begin_scheduled_rehearsal), (stack.id, "schedule")
+                    name,
+                    partial(self._run_step_and_wait, stack.id, self._begin_scheduled_rehearsal),
+                    (stack.id, "schedule"),
                 )
-            elif (at := _next_expiry_or_schedule(stack, now)) is not None:
+            elif (at := _next_expiry_or_rehearsal_time(stack, now)) is not None:
                 yield ObjectJob(name, partial(asyncio.sleep, min(at - now, MAX_SLEEP)), at)
         for each in snapshot.releases.running_rehearsals():
             yield ObjectJob(
                 f"rehearsal {each.number} of stack {each.stack}",
-                partial(self._run_step, each.id, self._advance_or_fail_rehearsal),
+                partial(self._run_step_and_wait, each.id, self._advance_or_fail_rehearsal),
                 each.id,
             )
 
-    async def _run_step(self, id_: str, step: Callable[[str], Awaitable[None]]) -> None:
+    async def _run_step_and_wait(self, id_: str, step: Callable[[str], Awaitable[None]]) -> None:
         """Runs `step` for the stack or rehearsal with this id, and retries it after a SwarmError.
 
         Then waits until a stack, release, service or node changes, but at most `RECHECK` seconds."""
@@ -160,7 +170,7 @@ class CloneKeeper:
 
     # ------------------------------------------------------------------------------------------------------- volumes
 
-    async def _fill_volumes(self, stack_id: str) -> None:
+    async def _fill_volumes_or_abandon_clone(self, stack_id: str) -> None:
         """Copies or restores the clone's volumes on all nodes.
 
         If one node fails, the retry starts again on all nodes."""
@@ -251,7 +261,9 @@ class CloneKeeper:
         )
 
     async def _add_report_line(self, stack_id: str, line: str) -> None:
-        await self._change_stack(stack_id, lambda snapshot, stored: [_add_report_lines(snapshot, stored, line)])
+        await self._change_stack(
+            stack_id, lambda snapshot, stored: [_changes_to_add_report_lines(snapshot, stored, line)]
+        )
 
     def _node_reports_volume(self, node_id: str, volume: str) -> bool:
         return any(node.id == node_id for node in self._snapshot().nodes.with_volume(volume))
@@ -278,7 +290,7 @@ class CloneKeeper:
                 return [changes]
             return (
                 [removal.remove_volume_declarations(snapshot, stack)]
-                if removal.has_only_volumes_left(snapshot, stack)
+                if removal.is_removed_except_volumes_and_images(snapshot, stack)
                 else []
             )
 
@@ -286,22 +298,22 @@ class CloneKeeper:
             return
         snapshot = self._snapshot()
         stack = snapshot.table(kinds.STACK).get(stack_id)
-        if stack is None or not removal.has_only_volumes_left(snapshot, stack):
+        if stack is None or not removal.is_removed_except_volumes_and_images(snapshot, stack):
             return
         if removal.next_removal_changes(snapshot, stack, self._now(), self.runner.ids):
             return  # its last service has just gone
         ready = [node for node in snapshot.nodes if node.status.state == NODE_STATE_READY]
         # A node that fails or hangs must not keep the data on the others.
         for error in await asyncio.gather(
-            *(self._remove_from_node(stack, node) for node in ready), return_exceptions=True
+            *(self._remove_volumes_and_images_from_node(stack, node) for node in ready), return_exceptions=True
         ):
             if error is not None:
                 raise error
-        if absent := removal.down_nodes_with_data(snapshot, stack):
+        if absent := removal.down_nodes_blocking_removal(snapshot, stack):
             raise Unavailable(f'the removal waits until node "{node_name(absent[0])}" is back, or is removed')
         await self._change_stack(stack_id, lambda _, stored: [[Remove(kinds.STACK, stored.id)]])
 
-    async def _remove_from_node(self, stack: stacks.Stack, node: Node) -> None:
+    async def _remove_volumes_and_images_from_node(self, stack: stacks.Stack, node: Node) -> None:
         await self.nodes.remove_volumes(node, partial(removal.owns_volume, stack))
         if stack.images:
             await self.nodes.remove_images(
@@ -332,15 +344,15 @@ def _backup_repository(snapshot: Snapshot, volume: stacks.StackCopy.Volume) -> B
     )
 
 
-def _next_expiry_or_schedule(stack: stacks.Stack, now: float) -> float | None:
+def _next_expiry_or_rehearsal_time(stack: stacks.Stack, now: float) -> float | None:
     """Returns the next time at which the stack expires or its scheduled rehearsal is due.
 
     None if neither lies ahead."""
-    times = seconds_of(stack.expires_at), rehearsals.next_scheduled_time(stack) or 0
+    times = seconds_of(stack.expires_at), rehearsals.next_scheduled_rehearsal_time(stack) or 0
     return min((each for each in times if each > now), default=None)
 
 
-def _add_report_lines(snapshot: Snapshot, stack: stacks.Stack, *lines: str) -> list[Change]:
+def _changes_to_add_report_lines(snapshot: Snapshot, stack: stacks.Stack, *lines: str) -> list[Change]:
     """Returns the changes that add lines to the report of the clone's rehearsal, or else to the clone's running
     releases."""
     rehearsal = snapshot.releases.get(stack.copy.rehearsal_id)
@@ -369,7 +381,7 @@ def _mark_volumes_filled(snapshot: Snapshot, stack: stacks.Stack, *, lines: list
     changed = copy_of(stack)
     for volume in changed.copy.volumes:
         volume.is_filled = True
-    return [[Update(changed), *_add_report_lines(snapshot, changed, *lines)]]
+    return [[Update(changed), *_changes_to_add_report_lines(snapshot, changed, *lines)]]
 
 
 def _mark_clone_abandoned(snapshot: Snapshot, stack: stacks.Stack, *, error: SwarmError, now: float) -> Commits:

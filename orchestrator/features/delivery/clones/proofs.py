@@ -43,7 +43,11 @@ def check_databases_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequ
 def data_without_backups(clone: StackCopy, spec: types.ServiceSpec) -> set[str]:
     """Returns the volumes or host paths of a service that neither a backup nor its command `x-clone.restore`
     restores."""
-    return set() if spec.clone.restore.args else _data_locations(spec) - {volume.source for volume in clone.volumes}
+    return (
+        set()
+        if spec.clone.restore.args
+        else _data_volumes_or_host_paths(spec) - {volume.source for volume in clone.volumes}
+    )
 
 
 def volumes_filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.Volume]:
@@ -52,7 +56,7 @@ def volumes_filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.
     A volume gets `is_filled` only after its node has reported that the volume exists. Until then, the scheduler would not
     know on which node to start the tasks that mount it."""
     for job in services_of(snapshot, name):
-        volumes = [each for each in _data_locations(job.spec) if "{{" not in each]
+        volumes = [each for each in _data_volumes_or_host_paths(job.spec) if "{{" not in each]
         for task in snapshot.tasks.of_service(job.id):
             if task.status.state != types.TASK_STATE_COMPLETE:
                 continue
@@ -75,7 +79,7 @@ def check_restored_volumes_used(snapshot: Snapshot, clone: StackCopy) -> None:
             )
 
 
-def _data_locations(spec: types.ServiceSpec) -> set[str]:
+def _data_volumes_or_host_paths(spec: types.ServiceSpec) -> set[str]:
     """Returns the volumes to which the service's first replica writes data.
 
     Without such volumes, returns its host paths."""

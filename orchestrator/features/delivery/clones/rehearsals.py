@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Rehearsal, Release
 
 from orchestrator.core.controllers.stall_reason import stall_reason
-from orchestrator.core.queries.clones import are_clone_volumes_filled, stack_named
+from orchestrator.core.queries.clones import are_clone_volumes_filled, stored_stack_or_empty
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.standby import is_on_standby
@@ -108,7 +108,11 @@ def begin_rehearsal(
     adopted = history.commits()
     commits = stages.begin_stage_release(snapshot.with_changes([*chain(*adopted), created]), made, now, ids).commits
     return SubmittedRelease(
-        [*adopted, *merge_into_commits([created, *candidates.add_rehearsal_record(snapshot, made)], commits)], made
+        [
+            *adopted,
+            *merge_into_commits([created, *candidates.add_rehearsal_record_and_prune_old(snapshot, made)], commits),
+        ],
+        made,
     )
 
 
@@ -119,7 +123,7 @@ def stage_title(rehearsal: Release) -> str:
 def describe_progress(snapshot: Snapshot, rehearsal: Release, now: float) -> str:
     """Returns a line that names the stage of a running rehearsal, and what that stage waits for."""
     name = rehearsal.rehearsal.copy
-    if not are_clone_volumes_filled(stack_named(snapshot, name).copy):
+    if not are_clone_volumes_filled(stored_stack_or_empty(snapshot, name).copy):
         return "Copying data into the volumes of the clone"
     for entry in stages.current_stage_release(snapshot, rehearsal).services:
         if (service := snapshot.services.get(entry.id)) and (reason := stall_reason(snapshot, service, now)):
@@ -136,11 +140,11 @@ def is_scheduled_rehearsal_due(snapshot: Snapshot, stack: stacks.Stack, now: flo
         for each in snapshot.releases.rehearsals_of(stack.spec.name)
     ):
         return False
-    planned = next_scheduled_time(stack)
+    planned = next_scheduled_rehearsal_time(stack)
     return planned is not None and planned <= now
 
 
-def next_scheduled_time(stack: stacks.Stack) -> float | None:
+def next_scheduled_rehearsal_time(stack: stacks.Stack) -> float | None:
     return next_firing(stack.scheduled.cron, "", seconds_of(stack.scheduled.since)) if stack.scheduled.cron else None
 
 
@@ -156,7 +160,7 @@ def begin_scheduled_rehearsal(snapshot: Snapshot, stack: stacks.Stack, now: floa
     except SwarmError as error:
         failed = candidates.new_rehearsal_record(snapshot, name, options, ids)
         end_release(failed, stacks.RELEASE_STATE_FAILED, error)
-        commits = [candidates.add_rehearsal_record(snapshot, failed)]
+        commits = [candidates.add_rehearsal_record_and_prune_old(snapshot, failed)]
     return merge_into_commits([Update(changed)], commits)
 
 
@@ -169,7 +173,7 @@ def advance_rehearsal(
     rehearsal = copy_of(stored)
     try:
         _check_can_continue(snapshot, rehearsal, now)
-        commits = _judge_current_stage(snapshot, rehearsal, answers, now, ids)
+        commits = _judge_stage_and_begin_next(snapshot, rehearsal, answers, now, ids)
         if has_served(rehearsal):
             rehearsal.steps.extend(reports.not_tried_lines(snapshot, rehearsal))
             return conclude(snapshot, rehearsal, now, ids)
@@ -189,20 +193,20 @@ def fail_stuck_rehearsal(snapshot: Snapshot, id_: str, error: Exception) -> Comm
     return [list(map(Update, running))]
 
 
-def _judge_current_stage(
+def _judge_stage_and_begin_next(
     snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource
 ) -> Commits:
     """Records in `rehearsal` whether the current stage has passed, and returns the transactions that begin the next stage.
 
     Returns no transactions while the stage is still running. Raises SwarmError if the rehearsal has failed."""
     state, release = rehearsal.rehearsal, stages.current_stage_release(snapshot, rehearsal)
-    volumes = stack_named(snapshot, state.copy).copy.volumes
+    volumes = stored_stack_or_empty(snapshot, state.copy).copy.volumes
     if not is_finished(release) or any(silence_deadline(snapshot.nodes.get(each.node_id), now) for each in volumes):
         return []  # a silent node says nothing about the release
     if state.stage == Rehearsal.STAGE_RESTORE and has_served(release):
-        return _end_restore_stage(snapshot, rehearsal, now, ids)
+        return _end_restore_stage_and_begin_next(snapshot, rehearsal, now, ids)
     if state.stage == Rehearsal.STAGE_PREVIOUS and state.spec.from_backups:
-        proofs.check_restored_volumes_used(snapshot, stack_named(snapshot, state.copy).copy)
+        proofs.check_restored_volumes_used(snapshot, stored_stack_or_empty(snapshot, state.copy).copy)
     judged = list(judge_routes(snapshot, rehearsal, answers))
     problems = [*(each for each in judged if each.is_wrong), *unready_service_verdicts(snapshot, rehearsal, now)]
     wrong = max(problems, key=lambda each: each.deadline, default=None)
@@ -245,13 +249,13 @@ def _handle_failed_stage(snapshot: Snapshot, rehearsal: Release, wrong: RouteVer
     rehearsal.error = f"there is no way back: release {state.previous} fails on the migrated data: {reason}"
 
 
-def _end_restore_stage(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
+def _end_restore_stage_and_begin_next(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
     """Ends the restore stage, and begins the next one. Does nothing until the nodes report the restored volumes.
 
     In that stage, the user's commands (`x-clone.restore`) fetch backups, and may connect to any address. So this function
     restricts the clone's outgoing connections again, before any of its services exists."""
     state = rehearsal.rehearsal
-    stack = copy_of(stack_named(snapshot, state.copy))
+    stack = copy_of(stored_stack_or_empty(snapshot, state.copy))
     stack.copy.egress[:] = state.spec.egress
     stack.copy.volumes.extend(proofs.volumes_filled_by_jobs(snapshot, state.copy))
     if not are_clone_volumes_filled(stack.copy):
@@ -280,7 +284,7 @@ def _begin_next_stage(snapshot: Snapshot, rehearsal: Release, now: float, ids: I
 def _check_can_continue(snapshot: Snapshot, rehearsal: Release, now: float) -> None:
     """Raises SwarmError if the rehearsal must end without a result, for example because its clone is gone or it timed
     out."""
-    state, clone = rehearsal.rehearsal, stack_named(snapshot, rehearsal.rehearsal.copy)
+    state, clone = rehearsal.rehearsal, stored_stack_or_empty(snapshot, rehearsal.rehearsal.copy)
     if clone.copy.error:
         raise Unavailable(clone.copy.error)
     if clone.removing or not stages.current_stage_release(snapshot, rehearsal).id:

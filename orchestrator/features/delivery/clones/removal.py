@@ -21,7 +21,7 @@ from orchestrator.core.queries.clones import are_clone_volumes_filled, node_shor
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
-from orchestrator.core.store.tables import node_name, reported_volumes
+from orchestrator.core.store.tables import node_name, reported_volume_names
 from orchestrator.features.delivery.clones.images import next_image_removals
 from orchestrator.features.delivery.releases.contents import current_objects
 from orchestrator.features.delivery.releases.draft import DraftTransaction
@@ -75,10 +75,12 @@ def next_removal_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, id
         return [Update(marked), *forget_releases(snapshot, name)]
     draft = DraftTransaction(snapshot, stacks.Release(), now, ids)
     draft.prune(Stack(name))
-    return draft.changes or (next_image_removals(snapshot, stack) if has_only_volumes_left(snapshot, stack) else [])
+    return draft.changes or (
+        next_image_removals(snapshot, stack) if is_removed_except_volumes_and_images(snapshot, stack) else []
+    )
 
 
-def has_only_volumes_left(snapshot: Snapshot, stack: stacks.Stack) -> bool:
+def is_removed_except_volumes_and_images(snapshot: Snapshot, stack: stacks.Stack) -> bool:
     """Whether the stack is being removed, and its services, networks, secrets and configs are gone."""
     return stack.removing and not removals(Stack(stack.spec.name), current_objects(snapshot))
 
@@ -109,7 +111,7 @@ def _owned_volume_names(snapshot: Snapshot, stack: stacks.Stack) -> list[str]:
     return sorted({spec.name for spec in specs if owns_volume(stack, spec)})
 
 
-def down_nodes_with_data(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:
+def down_nodes_blocking_removal(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:
     """Returns the nodes that are not ready, and may have volumes or images of the stack.
 
     The stack's removal waits until these nodes are back, or are removed from the swarm."""
@@ -118,7 +120,7 @@ def down_nodes_with_data(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:
     def may_hold(node: Node) -> bool:
         if stack.images and seconds_of(node.status.since) > seconds_of(stack.meta.created_at):
             return True  # it was up while the stack existed
-        return node.id in planned or any(name.startswith(prefix) for name in reported_volumes(node))
+        return node.id in planned or any(name.startswith(prefix) for name in reported_volume_names(node))
 
     return [node for node in snapshot.nodes if node.status.state != NODE_STATE_READY and may_hold(node)]
 

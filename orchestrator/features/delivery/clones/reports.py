@@ -9,7 +9,7 @@ from swarm.basics.clock import seconds_of
 from swarm.v1.stacks_pb2 import Rehearsal, Release
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Snapshot
 from orchestrator.features.delivery.clones import answers, proofs, stages
@@ -62,7 +62,7 @@ def _untried_parts(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
     if not stages.commands_of_checks_by_service(state.spec):
         yield "your application's data and its other pages: to test them, add a command to x-release.checks"
     yield from _untried_services(rehearsal.stack, specs)
-    if (clone := stack_named(snapshot, state.copy).copy).from_backups:
+    if (clone := stored_stack_or_empty(snapshot, state.copy).copy).from_backups:
         for source in sorted({each for spec in specs for each in proofs.data_without_backups(clone, spec)}):
             yield f"a restore of {source}: it has no backups"
     for route, (spec, _) in answers.checkable_routes(specs).items():

@@ -22,7 +22,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, ServiceSpec, VolumeSpec
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.team_rules import team_limits_for
 from orchestrator.core.store import Change, Snapshot, copy_of, kinds
@@ -44,7 +44,7 @@ def check_and_isolate_stack(snapshot: Snapshot, request: DeployStackRequest, sta
 
     Returns the stack to deploy, isolated if it is a clone, and warnings. Raises SwarmError."""
     _check_options(snapshot, with_policy_defaults(snapshot, request), stack)
-    stored = stack_named(snapshot, stack.name)
+    stored = stored_stack_or_empty(snapshot, stack.name)
     clone = stored.copy if stored.HasField("copy") else request.copy
     if clone.source:
         return isolated(stack, stack.name, clone, current_objects(snapshot))
@@ -59,7 +59,7 @@ def with_policy_defaults(snapshot: Snapshot, request: DeployStackRequest) -> Dep
     """Returns a copy of the request in which the release policy (`x-release`) supplies the options that no flag sets.
 
     The policy comes from the deployed files, or else from the stored stack."""
-    options, stored = deepcopy(request), stack_named(snapshot, request.name)
+    options, stored = deepcopy(request), stored_stack_or_empty(snapshot, request.name)
     if request.copy.source or stored.copy.source or request.HasField("expires") or stored.HasField("expires_at"):
         # A preview has the files of production, but neither its visitors, its backups nor its egress.
         options.ClearField("policy")
@@ -98,7 +98,7 @@ def store_stack_settings(
 
     Also returns `options` with more report lines and warnings. Raises SwarmError."""
     _check_options(snapshot, request, stack)
-    name, stored = stack.name, stack_named(snapshot, stack.name)
+    name, stored = stack.name, stored_stack_or_empty(snapshot, stack.name)
     new = copy_of(stored)
     recipes.record_build_inputs(snapshot, new, request.recipes, stack.services)
     if request.HasField("copy") and not stored.HasField("copy"):
@@ -124,7 +124,7 @@ def store_stack_settings(
 
 
 def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> None:
-    name, stored = stack.name, stack_named(snapshot, stack.name)
+    name, stored = stack.name, stored_stack_or_empty(snapshot, stack.name)
     if stored.removing or stored.copy.error:
         raise FailedPrecondition(
             f'stack "{name}" is being removed; deploy again when it is gone, or choose another name'

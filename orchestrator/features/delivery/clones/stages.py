@@ -27,7 +27,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Rehearsal, Release
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.store import Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.states import is_unplaceable, is_wanted
 from orchestrator.core.teams.authors import check_author_may_run_job
@@ -134,7 +134,7 @@ def _job_name(rehearsal: Release, service: str) -> str:
 
 def begin_stage_release(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> SubmittedRelease:
     """Begins the clone's release for the current stage. Raises SwarmError."""
-    state, clone = rehearsal.rehearsal, stack_named(snapshot, rehearsal.rehearsal.copy).copy
+    state, clone = rehearsal.rehearsal, stored_stack_or_empty(snapshot, rehearsal.rehearsal.copy).copy
     options = ReleaseOptions(commit=rehearsal.commit, team=rehearsal.team, actor=rehearsal.actor)
     if state.stage == Rehearsal.STAGE_ROLLBACK:
         first = copy_of(_release_with_number(snapshot, state.copy, state.first or 1))

@@ -21,10 +21,10 @@ from swarm.v1.stacks_pb2 import StackCopy
 
 from orchestrator.core.queries.roles import is_database
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.queries.team_rules import constraints_of
+from orchestrator.core.queries.team_rules import service_and_team_constraints
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_serving
-from orchestrator.core.store.tables import node_name, reported_volumes
+from orchestrator.core.store.tables import node_name, reported_volume_names
 from orchestrator.core.volumes.usage import nodes_with_current_files, service_names_by_volume
 from orchestrator.features.delivery.releases.contents import current_objects
 from orchestrator.stacks.isolation import own_name, project_path
@@ -44,7 +44,7 @@ def check_stack_name_unused(snapshot: Snapshot, name: str) -> None:
     ]
     volumes = {
         *service_names_by_volume(snapshot),
-        *(each for node in snapshot.nodes for each in reported_volumes(node)),
+        *(each for node in snapshot.nodes for each in reported_volume_names(node)),
     }
     taken += (f"volume {each}" for each in sorted(volumes) if each.startswith(f"{name}_"))
     if taken or snapshot.releases.named(name):
@@ -63,7 +63,7 @@ def plan_clone_volumes(
     original's team. Returns a warning for each volume that starts empty. Raises SwarmError if data cannot be copied."""
     services, warnings = services_of(snapshot, clone.source), []
     for service in services:
-        _check_data_is_copyable(snapshot, service)
+        _check_database_is_copyable(snapshot, service)
     originals = {own_name(name, clone.source, service.spec.name): service for service in services}
     sources = _original_volume_by_clone_volume(snapshot, name, clone, originals, specs)
     running = {own for own, service in originals.items() if current_replicas(service)}
@@ -93,7 +93,7 @@ def plan_clone_volumes(
     return warnings
 
 
-def _check_data_is_copyable(snapshot: Snapshot, service: types.Service) -> None:
+def _check_database_is_copyable(snapshot: Snapshot, service: types.Service) -> None:
     """Raises FailedPrecondition if the service is a database with all its data in host paths or external storage.
 
     The swarm cannot copy those, so the clone would start with an empty database."""
@@ -232,6 +232,6 @@ def _reasons_node_cannot_run_clone(
     if node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
         yield "that node is drained or paused, and takes no new tasks; set its availability to active"
     for spec in mounting:  # its tasks would start elsewhere, with an empty volume
-        for text in constraints_of(snapshot, spec):
+        for text in service_and_team_constraints(snapshot, spec):
             if not parse_constraint(text).allows(node):
                 yield f"the constraint {text} keeps {spec.name} off that node; change that constraint"

@@ -14,7 +14,7 @@ from swarm.specs.manifests import is_hook
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.core.services.replica_checks import check_replica_volumes, snapshot_with_specs
+from orchestrator.core.services.replica_checks import check_replica_volumes, snapshot_for_replica_volume_check
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.features.delivery.releases.contents import (
     capture_stack,
@@ -25,7 +25,7 @@ from orchestrator.features.delivery.releases.contents import (
 )
 from orchestrator.features.delivery.releases.draft import DraftTransaction, ResourceStillHeld
 from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory
-from orchestrator.features.delivery.releases.hooks import helm_event_of, replaces_tasks, with_ordered_hooks
+from orchestrator.features.delivery.releases.hooks import next_helm_event, replaces_tasks, with_hooks_prepared_for_event
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.rollbacks import add_requested_rollback
 from orchestrator.features.delivery.releases.scope import services_changed_by
@@ -52,12 +52,12 @@ def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float
     """Begins a release of `stack`, which has valid specs with pinned images. Raises SwarmError."""
     history = ReleaseHistory(snapshot, stack.name, ids)
     history.record_manual_changes(now)
-    stack = _with_failed_jobs_rerun(snapshot, stack)
+    stack = _with_failed_jobs_forced_to_rerun(snapshot, stack)
     if any(map(is_hook, stack.services)) and not options.restores:
         stack = _with_helm_hooks_prepared(history, stack, options, now)
     trial = _dry_run_release(snapshot, stack, options.new_release(), now, ids)
     if not options.restores:
-        _check_replica_volumes_after_release(snapshot, stack, trial)
+        _check_replica_volumes_in_dry_run(snapshot, stack, trial)
     if trial.is_whole and not trial.pruned and history.releases and _repeats_last_release(history, trial.draft, stack):
         shown = trial.draft.release
         shown.stack, shown.number, shown.state = stack.name, history.last.number, history.last.state
@@ -98,7 +98,7 @@ def check_stack_size(snapshot: Snapshot, stack: Stack) -> None:
         raise ResourceExhausted(problem)
 
 
-def _with_failed_jobs_rerun(snapshot: Snapshot, stack: Stack) -> Stack:
+def _with_failed_jobs_forced_to_rerun(snapshot: Snapshot, stack: Stack) -> Stack:
     """Returns a copy of `stack` in which a job whose last run failed runs again, even if its spec is the same."""
     stack = deepcopy(stack)
     for spec in stack.services:
@@ -117,7 +117,7 @@ def _with_helm_hooks_prepared(history: ReleaseHistory, stack: Stack, options: Re
     trial = _dry_run_release(snapshot, same, options.new_release(), now, history.ids)
     if trial.is_whole and not any(replaces_tasks(snapshot, trial.draft.snapshot, spec.name) for spec in stack.services):
         return same
-    return with_ordered_hooks(stack, helm_event_of(snapshot, history.name, history.releases))
+    return with_hooks_prepared_for_event(stack, next_helm_event(snapshot, history.name, history.releases))
 
 
 class _DryRun(NamedTuple):
@@ -142,8 +142,12 @@ def _dry_run_release(snapshot: Snapshot, stack: Stack, release: Release, now: fl
     return _DryRun(draft, planned.pruned, is_whole=False)
 
 
-def _check_replica_volumes_after_release(snapshot: Snapshot, stack: Stack, trial: _DryRun) -> None:
-    after = trial.draft.snapshot if trial.is_whole else snapshot_with_specs(trial.draft.snapshot, stack.services)
+def _check_replica_volumes_in_dry_run(snapshot: Snapshot, stack: Stack, trial: _DryRun) -> None:
+    after = (
+        trial.draft.snapshot
+        if trial.is_whole
+        else snapshot_for_replica_volume_check(trial.draft.snapshot, stack.services)
+    )
     try:
         check_replica_volumes(snapshot, after, (spec.name for spec in stack.services))
     except FailedPrecondition as error:

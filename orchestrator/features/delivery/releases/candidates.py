@@ -25,7 +25,7 @@ def new_rehearsal_record(snapshot: Snapshot, name: str, options: ReleaseOptions,
     return made
 
 
-def add_rehearsal_record(snapshot: Snapshot, rehearsal: Release) -> list[Change]:
+def add_rehearsal_record_and_prune_old(snapshot: Snapshot, rehearsal: Release) -> list[Change]:
     """Returns the changes that store the record, and remove the oldest finished ones of its stack."""
     earlier = snapshot.releases.rehearsals_of(rehearsal.stack)
     finished = [each for each in earlier if has_outcome(each) and not is_waiting(each)]

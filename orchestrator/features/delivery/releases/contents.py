@@ -100,7 +100,7 @@ def objects_changed_since_release(released: Stack, current: Stack) -> Iterator[s
     return differing_objects(released, current)
 
 
-def objects_changed_since_last_push(snapshot: Snapshot, source: Source) -> Iterator[str]:
+def objects_differing_from_deployed_commit(snapshot: Snapshot, source: Source) -> Iterator[str]:
     """Yields the names of the objects that differ from the last successfully deployed commit of the stack's Git repository.
 
     This includes changes made by later releases, such as a manual `stack deploy`."""

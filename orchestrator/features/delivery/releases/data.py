@@ -13,7 +13,7 @@ from swarm.specs.storage.writers import common_data, is_same_program, written_da
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release, ReleasedService
 
-from orchestrator.core.controllers.runs import active_job_task
+from orchestrator.core.controllers.runs import active_task_of_unscheduled_job
 from orchestrator.core.queries.roles import role_of
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
@@ -25,7 +25,7 @@ from orchestrator.core.services.databases import (
     may_be_database,
     may_convert_data,
     may_have_changed_data,
-    removed_databases,
+    removed_database_specs,
     rollback_endangers_data,
     runs_other_version_on_same_data,
 )
@@ -44,7 +44,7 @@ def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Coll
     A job is interrupted if it is replaced or pruned, or if a service that it depends on or any database of the stack is
     replaced. `pruned` has the names of the services to remove."""
     services = services_of(before, stack)
-    jobs = [service for service in services if active_job_task(before, service) is not None]
+    jobs = [service for service in services if active_task_of_unscheduled_job(before, service) is not None]
     if not jobs:
         return []
     replaced = [service for service in services if _interrupts_tasks_of(before, after, service)]
@@ -108,7 +108,7 @@ def _is_database(snapshot: Snapshot, service: types.Service) -> bool:
     A renamed database is recognized by its data, even before it has opened a port."""
     stack = Stack(service.spec.labels.get(STACK_LABEL, ""), services=[service.spec])
     return may_convert_data(snapshot, service) or any(
-        _service_taking_over_data(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)
+        _service_taking_over_data(snapshot, stack, each) for each in removed_database_specs(snapshot, stack.name)
     )
 
 
@@ -141,7 +141,7 @@ def _services_released_with(snapshot: Snapshot, stack: str, name: str) -> set[st
     return {other for names in releases if name in names for other in names}
 
 
-def is_database_update_starting(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
+def would_replace_starting_database(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
     """Whether a new version of a database is still starting, and `stack` would replace it with another version.
 
     A rollback must then wait, because the new version may be converting the data. `is_late` means that the release has
@@ -227,7 +227,7 @@ def _database_downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[typ
     running = (
         (spec_that_last_opened_data(snapshot, service), service) for service in services_of(snapshot, stack.name)
     )
-    removed = ((opened, None) for opened in removed_databases(snapshot, stack.name))
+    removed = ((opened, None) for opened in removed_database_specs(snapshot, stack.name))
     seen: set[str] = set()
     for opened, service in (*running, *removed):
         if opened and (heir := _service_taking_over_data(snapshot, stack, opened)) and heir.name not in seen:

@@ -40,7 +40,7 @@ from orchestrator.core.volumes.anonymous import path_with_inherited_data
 from orchestrator.features.delivery.releases.contents import current_objects, service_named
 from orchestrator.features.delivery.releases.data import find_previous_writer, spec_that_last_opened_data
 from orchestrator.features.delivery.releases.history import TRANSACTION_BYTES, TRANSACTION_CHANGES
-from orchestrator.features.delivery.releases.hooks import helm_event_of, skip_hook_unless_due
+from orchestrator.features.delivery.releases.hooks import next_helm_event, skip_hook_unless_due
 from orchestrator.features.delivery.releases.outcomes import is_service_broken
 from orchestrator.features.delivery.releases.reverting import convert_update_to_rollback
 from orchestrator.stacks import plan
@@ -155,7 +155,7 @@ class DraftTransaction:
         )
         changes = plain.update_object(self.snapshot, kinds.KINDS[step.kind], request, ids=self.ids)
         self._add_changes(
-            [self._store_as_newest_version(each.object) if isinstance(each, Create) else each for each in changes]
+            [self._change_storing_newest_version(each.object) if isinstance(each, Create) else each for each in changes]
         )
         return bool(changes)
 
@@ -185,7 +185,7 @@ class DraftTransaction:
         else:
             self._add_changes(plain.remove_object(self.snapshot, kinds.KINDS[step.kind], step.stored))
 
-    def _store_as_newest_version(self, new: Any) -> Change:
+    def _change_storing_newest_version(self, new: Any) -> Change:
         """Returns the change that stores `new` as the newest version of its object.
 
         If an earlier version has the same content, it becomes the newest again, so that tasks that use it need no restart."""
@@ -214,7 +214,7 @@ class DraftTransaction:
             changes = convert_update_to_rollback(snapshot, spec.name, changes, self.release, self.now, ids=self.ids)
         elif is_hook(spec):
             stack = spec.labels[STACK_LABEL]
-            event = helm_event_of(snapshot, stack, snapshot.releases.of_stack(stack))
+            event = next_helm_event(snapshot, stack, snapshot.releases.of_stack(stack))
             changes = skip_hook_unless_due(snapshot, spec.name, changes, event, self.now)
         if old.stopped and spec.name in self.release.awaited:  # a user has stopped the job for this release
             (new,) = snapshot.with_changes(changes).services.named(spec.name)
@@ -284,7 +284,7 @@ class DraftTransaction:
     @cached_property
     def _objects_used_by_revisions(self) -> set[Key]:
         """The keys of the objects, such as secrets and configs, that any stored revision of a service uses."""
-        return {key for revision in self.base.revisions for key in kinds.keys_used_by(revision.spec)}
+        return {key for revision in self.base.revisions for key in kinds.keys_used_by_service(revision.spec)}
 
     @cached_property
     def _task_counter_before_draft(self) -> TaskCounter:

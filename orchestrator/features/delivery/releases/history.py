@@ -19,7 +19,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, ReleaseFile
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.services.rollbacks import spec_after_rollback
 from orchestrator.core.services.verdicts import last_successful_revision_id
@@ -42,8 +42,8 @@ from orchestrator.features.delivery.releases.scope import (
     describe_release,
     protect_used_objects_from_pruning,
     services_changed_by,
+    services_deployed_by,
     services_in_later_releases,
-    services_named_by,
 )
 from orchestrator.stacks.messages import as_contents
 from orchestrator.stacks.model import Stack
@@ -207,7 +207,7 @@ class ReleaseHistory:
         ]
         if len(self.releases) > KEPT_RELEASES:
             kept += self._releases_needed_by_backups()
-        stack = copy_of(stack_named(self.snapshot, self.name))
+        stack = copy_of(stored_stack_or_empty(self.snapshot, self.name))
         stack.last_release = self.last.number if self.releases else 0  # the first request may wait for approval
         records = changes_to_save_stack(self.snapshot, self.name, stack, self.ids)
         for release in self.releases:
@@ -226,7 +226,7 @@ class ReleaseHistory:
         A restore needs the release that ran when the backups were made. It also needs the following release if
         that release only records manual changes, because the changes may have been made before the backups."""
         ids = {each.release_id for volume in self.snapshot.table(kinds.VOLUME) for each in volume.backup.sets}
-        restored = stack_named(self.snapshot, self.name).restore.release
+        restored = stored_stack_or_empty(self.snapshot, self.name).restore.release
         for before, release in pairwise([Release(), *self.releases]):
             has_adopted = release.source == stacks.RELEASE_SOURCE_ADOPTED and before.id and before.id in ids
             if release.id in ids or has_adopted or release.number == restored:
@@ -288,7 +288,7 @@ def _services_tested_by(release: Release) -> set[str]:
     """Returns the names of the services whose specs are known to work if this release has succeeded."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return {spec.name for spec in release.contents.services}
-    return services_named_by(release)
+    return services_deployed_by(release)
 
 
 def changes_to_save(stored: Any, obj: Any) -> list[Change]:
@@ -343,7 +343,7 @@ def forget_stack(snapshot: Snapshot, name: str) -> list[Change]:
     return changes
 
 
-def remove_unused_files_and_stacks(snapshot: Snapshot, now: float) -> Decision:
+def remove_unused_files_and_stack_records(snapshot: Snapshot, now: float) -> Decision:
     """Removes the stored secret and config files that no release uses, after `STAGED_FILE_LIFETIME`.
 
     Also removes the records of stacks whose objects are all gone, as after `docker stack rm`."""

@@ -11,8 +11,8 @@ from swarm.specs.manifests import is_hook, phases_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PAUSED, Release
 
-from orchestrator.core.controllers.runs import last_run, skip_run
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.controllers.runs import last_run, skip_run_and_stop_active_runs
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.services.revisions import requires_new_tasks
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
 from orchestrator.features.delivery.releases.contents import service_named
@@ -21,11 +21,11 @@ from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_ever_served
 
 
-def helm_event_of(snapshot: Snapshot, stack: str, releases: Iterable[Release]) -> str:
+def next_helm_event(snapshot: Snapshot, stack: str, releases: Iterable[Release]) -> str:
     """Returns the Helm event of the stack's next release: "install" or "upgrade".
 
     For a clone it is always "upgrade", because a clone starts with the data of an installed stack."""
-    if stack_named(snapshot, stack).HasField("copy"):
+    if stored_stack_or_empty(snapshot, stack).HasField("copy"):
         return "upgrade"
     is_installed = any(has_ever_served(each) or each.state == RELEASE_STATE_PAUSED for each in releases)
     return "upgrade" if is_installed else "install"
@@ -41,7 +41,7 @@ def replaces_tasks(before: Snapshot, after: Snapshot, name: str) -> bool:
     )
 
 
-def with_ordered_hooks(stack: Stack, event: str) -> Stack:
+def with_hooks_prepared_for_event(stack: Stack, event: str) -> Stack:
     """Returns a copy of `stack` whose services start in Helm's order for `event`: pre hooks, other services, post hooks.
 
     For an upgrade, it also forces an update of the upgrade hooks, so that they run even if they have not changed."""
@@ -62,7 +62,7 @@ def skip_hook_unless_due(snapshot: Snapshot, name: str, changes: list[Change], e
     (new,) = map(copy_of, after.services.named(name))
     if not replaces_tasks(snapshot, after, name) or _is_hook_due(new.spec, service_named(snapshot, name), event):
         return changes
-    skip_run(snapshot, new, now)
+    skip_run_and_stop_active_runs(snapshot, new, now)
     return merge_changes([*changes, Update(new)])
 
 

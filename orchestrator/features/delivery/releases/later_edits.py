@@ -77,7 +77,7 @@ class LaterEdits:
                         f"{describe_edit(edit, settings, service)} meanwhile, "
                         f"and release {self.release.number} does not overwrite that change"
                     )
-        if names := [spec.name for _, spec in self._replaced_secrets_and_configs()]:
+        if names := [spec.name for _, spec in self._secrets_and_configs_changed_later()]:
             yield f"release {self.release.number} keeps the newer content of {some_of(names, MAX_NAMED)}"
 
     def describe_conflicting_edit(self, before: Stack) -> str:
@@ -93,7 +93,7 @@ class LaterEdits:
             for edit in edits_by_commands_since(service, self._since):
                 if settings := own.intersection(edit.settings):
                     return describe_edit(edit, settings, service)
-        for kind, spec in self._replaced_secrets_and_configs():
+        for kind, spec in self._secrets_and_configs_changed_later():
             if by_name(before, kind).get(spec.name, spec).data != spec.data:
                 return f"another command changed {kind} {spec.name}"
         return ""
@@ -101,7 +101,7 @@ class LaterEdits:
     def _edited_settings(self, service: Service) -> set[str]:
         return settings_changed_by(edits_by_commands_since(service, self._since))
 
-    def _replaced_secrets_and_configs(self) -> Iterator[tuple[Kind, FileSpec]]:
+    def _secrets_and_configs_changed_later(self) -> Iterator[tuple[Kind, FileSpec]]:
         """Yields the release's secrets and configs for which a later command has given a service newer content."""
         edited = [with_settings(ServiceSpec(), each.spec, self._edited_settings(each)) for each in self._services]
         used = {(kind.name, each.name) for spec in edited for kind, each in kinds.references_in_task_spec(spec.task)}
@@ -119,7 +119,7 @@ class LaterEdits:
         for service in self._services:
             name = service.spec.name
             specs[name].CopyFrom(with_settings(specs[name], sources[name], self._edited_settings(service)))
-        for kind, spec in self._replaced_secrets_and_configs():
+        for kind, spec in self._secrets_and_configs_changed_later():
             if spec.name in by_name(made, kind) and spec.name in by_name(source, kind):
                 by_name(made, kind)[spec.name].CopyFrom(by_name(source, kind)[spec.name])
         return made

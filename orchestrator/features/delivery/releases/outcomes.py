@@ -157,7 +157,7 @@ def is_service_broken(snapshot: Snapshot, service: types.Service, now: float) ->
     )
 
 
-def any_service_rolls_back(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bool:
+def any_service_rolls_back_on_failure(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bool:
     return any(effective_failure_action(snapshot, spec) == types.FAILURE_ACTION_ROLLBACK for spec in specs)
 
 
@@ -167,4 +167,4 @@ def _failure_causes_rollback(snapshot: Snapshot, release: stacks.Release, failed
     A job without a failure action of its own causes a rollback if any service of the release has the failure action
     `rollback`."""
     follows = is_job(failed) and not failed.update.failure_action
-    return any_service_rolls_back(snapshot, release.contents.services if follows else [failed])
+    return any_service_rolls_back_on_failure(snapshot, release.contents.services if follows else [failed])

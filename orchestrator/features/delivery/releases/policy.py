@@ -10,7 +10,7 @@ from swarm.basics.clock import timestamp
 from swarm.basics.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.beginning import SubmittedRelease
@@ -23,7 +23,7 @@ def deploy_with_policy(
     snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource
 ) -> SubmittedRelease:
     """Begins a release like `beginning.deploy`, and gives the stack `options.policy` if that is set."""
-    stored = stack_named(snapshot, stack.name)
+    stored = stored_stack_or_empty(snapshot, stack.name)
     new, steps = copy_of(stored), list(options.steps)
     if options.policy is not None and options.policy != stored.policy:
         new.policy.CopyFrom(options.policy)

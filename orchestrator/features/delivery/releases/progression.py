@@ -17,7 +17,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.objects.snapshots import request_snapshots_and_check_if_due
-from orchestrator.core.queries.clones import are_clone_volumes_filled, stack_named
+from orchestrator.core.queries.clones import are_clone_volumes_filled, stored_stack_or_empty
 from orchestrator.core.queries.isolated_nodes import is_from_original_swarm
 from orchestrator.core.queries.roles import role_of
 from orchestrator.core.store import Change, Snapshot, copy_of
@@ -25,15 +25,19 @@ from orchestrator.features.delivery.releases.contents import by_name, capture_st
 from orchestrator.features.delivery.releases.crashes import is_watched_for_crashes, update_state_from_crashes
 from orchestrator.features.delivery.releases.data import (
     interrupted_jobs,
-    is_database_update_starting,
     prevent_database_downgrades,
+    would_replace_starting_database,
 )
 from orchestrator.features.delivery.releases.draft import DraftTransaction, ResourceStillHeld, TransactionFull
 from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end_release
 from orchestrator.features.delivery.releases.later_edits import LaterEdits
-from orchestrator.features.delivery.releases.outcomes import ReleaseOutcome, any_service_rolls_back, outcome_of
+from orchestrator.features.delivery.releases.outcomes import (
+    ReleaseOutcome,
+    any_service_rolls_back_on_failure,
+    outcome_of,
+)
 from orchestrator.features.delivery.releases.rollbacks import roll_back_failed_release, undo_failed_rollback
-from orchestrator.features.delivery.releases.scope import desired_stack, services_named_by
+from orchestrator.features.delivery.releases.scope import desired_stack, services_deployed_by
 from orchestrator.stacks.checks import second_writers
 from orchestrator.stacks.execution import leave_timeout, refuse
 from orchestrator.stacks.model import Stack
@@ -83,7 +87,7 @@ def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) 
         if commits or has_outcome(release):
             return ReleaseStep(commits)
     outcome = outcome_of(snapshot, release, now)
-    _apply_outcome(history, release, outcome)
+    _record_outcome_or_roll_back(history, release, outcome)
     return ReleaseStep(history.commits(), min(RECHECK, outcome.stable_in or RECHECK))
 
 
@@ -102,7 +106,7 @@ def fail_stuck_release(
     return ReleaseStep(history.commits())
 
 
-def _apply_outcome(history: ReleaseHistory, release: Release, outcome: ReleaseOutcome) -> None:
+def _record_outcome_or_roll_back(history: ReleaseHistory, release: Release, outcome: ReleaseOutcome) -> None:
     release.failed_service = next(iter(outcome.failed), "")
     release.warnings.extend(outcome.warnings)
     if outcome.error is None:
@@ -120,11 +124,13 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
 
     It plans again each time, and takes as many steps as fit into one transaction."""
     snapshot = history.snapshot
-    if not are_clone_volumes_filled(stack_named(snapshot, release.stack).copy):
+    if not are_clone_volumes_filled(stored_stack_or_empty(snapshot, release.stack).copy):
         return []
     stack, current = desired_stack(snapshot, release), current_objects(snapshot)
     is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, current)
-    is_held = _supersede_if_overridden(history, release, stack) or _waits_for_earlier_release(history, release)
+    is_held = _supersede_if_overridden(history, release, stack) or _check_and_record_wait_for_earlier_release(
+        history, release
+    )
     if is_held or not _try_to_prevent_database_downgrades(history, release, stack, is_late=is_late):
         return []
     later = LaterEdits(snapshot, release, stack)
@@ -140,11 +146,13 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
         pass
     except SwarmError as error:
         if not isinstance(error, ResourceStillHeld) or (is_late and not draft.changes):
-            rolls_back = not release.restores and any_service_rolls_back(snapshot, stack.services)
+            rolls_back = not release.restores and any_service_rolls_back_on_failure(snapshot, stack.services)
             state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
-            _apply_outcome(history, release, ReleaseOutcome(state, error))
+            _record_outcome_or_roll_back(history, release, ReleaseOutcome(state, error))
             return []
-    if _waits_for_jobs(release, draft, [step.stored.spec.name for step in planned.pruned if step.kind == "service"]):
+    if _check_and_record_wait_for_jobs(
+        release, draft, [step.stored.spec.name for step in planned.pruned if step.kind == "service"]
+    ):
         return []
     if request_snapshots_and_check_if_due(release, now):
         return []
@@ -200,13 +208,13 @@ def _finish_writing(history: ReleaseHistory, release: Release, result: Stack, pr
         release.ClearField("pruning")
 
 
-def _waits_for_earlier_release(history: ReleaseHistory, release: Release) -> bool:
+def _check_and_record_wait_for_earlier_release(history: ReleaseHistory, release: Release) -> bool:
     """Whether an earlier release has yet to write one of this release's services.
 
     If so, this also records in `release` the jobs that the earlier release waits for."""
     for other in history.releases:
         is_ahead = other.number < release.number and other.state == stacks.RELEASE_STATE_PENDING
-        if is_ahead and services_named_by(other) & services_named_by(release):
+        if is_ahead and services_deployed_by(other) & services_deployed_by(release):
             _record_awaited_jobs(release, other.awaited)
             return True
     return False
@@ -230,7 +238,7 @@ def _try_to_prevent_database_downgrades(
     failed = history.snapshot.releases.failed_release_undone_by(release)
     if failed is None or failed.restores:
         return True
-    if is_database_update_starting(history.snapshot, stack, is_late=is_late):
+    if would_replace_starting_database(history.snapshot, stack, is_late=is_late):
         return False
     if warnings := prevent_database_downgrades(history.snapshot, stack):
         release.kept[:] = sorted({*release.kept, *warnings})
@@ -239,7 +247,7 @@ def _try_to_prevent_database_downgrades(
     return True
 
 
-def _waits_for_jobs(release: Release, draft: DraftTransaction, pruned: Collection[str] = ()) -> bool:
+def _check_and_record_wait_for_jobs(release: Release, draft: DraftTransaction, pruned: Collection[str] = ()) -> bool:
     """Whether the release must wait, because its changes in `draft` would interrupt a running job. Records those jobs."""
     jobs = interrupted_jobs(draft.base, draft.snapshot, release.stack, pruned)
     _record_awaited_jobs(release, jobs)
@@ -265,7 +273,7 @@ def _prune_objects(history: ReleaseHistory, release: Release, now: float) -> lis
         draft.prune(LaterEdits(history.snapshot, release, desired_stack(history.snapshot, release)).stack_with_edits())
     except SwarmError as error:
         end_release(draft.release, release.state, error)
-    if _waits_for_jobs(release, draft):
+    if _check_and_record_wait_for_jobs(release, draft):
         return []
     release.CopyFrom(draft.release)
     return draft.changes

@@ -7,7 +7,7 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
 
-from orchestrator.core.controllers.runs import skip_run
+from orchestrator.core.controllers.runs import skip_run_and_stop_active_runs
 from orchestrator.core.queries.update_status import has_completed_automatic_rollback, is_paused, set_update_status
 from orchestrator.core.services.edits import edits_by_commands_since, settings_changed_by
 from orchestrator.core.services.undoing import UndoReason, undo_service_change
@@ -52,7 +52,7 @@ def convert_update_to_rollback(
         )
         new.predecessor_id = removed_service_with_volumes(snapshot, name, target.meta.created_index)
     if is_job(new.spec):
-        skip_run(snapshot, new, now)
+        skip_run_and_stop_active_runs(snapshot, new, now)
     return [] if new == old else merge_changes([*changes, Update(new)])
 
 

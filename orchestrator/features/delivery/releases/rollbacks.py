@@ -34,8 +34,8 @@ from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.scope import (
     leave_services_unchanged,
     protect_used_objects_from_pruning,
+    services_deployed_by,
     services_in_later_releases,
-    services_named_by,
 )
 from orchestrator.stacks import checks
 from orchestrator.stacks.hooks import keep_order
@@ -84,14 +84,14 @@ def roll_back_failed_release(history: ReleaseHistory, failed: Release, error: Sw
         return
     release = _new_rollback_release(
         history.releases_that_ran[-1],
-        options_for_undoing(failed, _requester_options(failed)),
+        options_for_undoing(failed, _options_with_same_user_and_team(failed)),
         stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK,
     )
-    spared = _services_to_leave_alone(history, failed, services_named_by(failed))
+    spared = _services_to_leave_alone(history, failed, services_deployed_by(failed))
     current = {service.spec.name for service in services_of(history.snapshot, history.name)}
     stack.services = [spec for spec in stack.services if spec.name in current or _removes_service(failed, spec.name)]
-    release.kept.extend(_spare_newer_working_versions(history, stack, spared, since))
-    _protect_objects_of_running_releases(history, failed, stack)
+    release.kept.extend(_keep_newer_working_versions(history, stack, spared, since))
+    _protect_objects_of_unfinished_releases(history, failed, stack)
     end_release(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
     failed.undone_by = _add_rollback_release(history, release, stack, spared).number
 
@@ -108,7 +108,7 @@ def _has_changed_anything(snapshot: Snapshot, failed: Release, before: Release, 
     )
 
 
-def _spare_newer_working_versions(
+def _keep_newer_working_versions(
     history: ReleaseHistory, stack: Stack, spared: Collection[str], since: int
 ) -> Iterator[str]:
     """Edits the rollback's `stack` so that services keep working versions that are newer than the last successful release.
@@ -146,7 +146,9 @@ def undo_failed_rollback(
     For example, a database may accept only the new password."""
     snapshot, stack = history.snapshot, stack_of_release(history.snapshot, rollback)
     release = _new_rollback_release(
-        rollback, options_for_undoing(rollback, _requester_options(rollback)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
+        rollback,
+        options_for_undoing(rollback, _options_with_same_user_and_team(rollback)),
+        stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK,
     )
     specs, recovered = {spec.name: spec for spec in stack.services}, list[str]()
     for entry in rollback.services:
@@ -186,7 +188,7 @@ def _removes_service(release: Release, name: str) -> bool:
     return all(spec.name != name for spec in release.contents.services)
 
 
-def _protect_objects_of_running_releases(history: ReleaseHistory, failed: Release, stack: Stack) -> None:
+def _protect_objects_of_unfinished_releases(history: ReleaseHistory, failed: Release, stack: Stack) -> None:
     """Keeps the rollback of `failed` from removing networks, secrets and configs that an earlier, unfinished release may
     need.
 
@@ -206,7 +208,7 @@ def options_for_undoing(failed: Release, options: ReleaseOptions) -> ReleaseOpti
     return replace(options, keeps_edits_since=index_after_which_edits_stay(failed))
 
 
-def _requester_options(release: Release) -> ReleaseOptions:
+def _options_with_same_user_and_team(release: Release) -> ReleaseOptions:
     return ReleaseOptions(team=release.team, actor=release.actor)
 
 

@@ -19,7 +19,7 @@ from swarm.concurrency.supervision import ROUTINE, Errors, Supervisor
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.threads import run_scan_in_thread_if_large
-from orchestrator.features.delivery.releases.history import Commits, remove_unused_files_and_stacks
+from orchestrator.features.delivery.releases.history import Commits, remove_unused_files_and_stack_records
 from orchestrator.features.delivery.releases.progression import (
     RECHECK,
     ReleaseStep,
@@ -132,7 +132,7 @@ class ReleaseRunner:
             while True:
                 async with self.writing:
                     decision = await run_scan_in_thread_if_large(
-                        self.store.snapshot(), partial(remove_unused_files_and_stacks, now=self.clock.wall())
+                        self.store.snapshot(), partial(remove_unused_files_and_stack_records, now=self.clock.wall())
                     )
                     with suppress(OutcomeUnknown, Unavailable):  # the next leader repeats it
                         await self.transactions.commit_in_parts(decision.changes)

@@ -15,7 +15,7 @@ from orchestrator.features.delivery.releases.contents import current_objects, se
 from orchestrator.stacks.model import KINDS, Kind, Stack
 
 
-def services_named_by(release: Release) -> set[str]:
+def services_deployed_by(release: Release) -> set[str]:
     """Returns the names of the services that the release has written, or will write.
 
     While the release is pending, its `contents` has exactly these services. Afterwards `contents` has the whole stack,
@@ -30,14 +30,17 @@ def services_changed_by(release: Release) -> set[str]:
 
     For a pending release that is not known yet, so all its services are returned."""
     if release.state == stacks.RELEASE_STATE_PENDING:
-        return services_named_by(release)
+        return services_deployed_by(release)
     return {entry.name for entry in release.services if entry.decides}
 
 
 def services_in_later_releases(release: Release, releases: Iterable[Release]) -> dict[str, int]:
     """Maps each service that a later release deploys to the number of that release."""
     return {
-        name: later.number for later in releases if later.number > release.number for name in services_named_by(later)
+        name: later.number
+        for later in releases
+        if later.number > release.number
+        for name in services_deployed_by(later)
     }
 
 
@@ -66,7 +69,7 @@ def leave_services_unchanged(snapshot: Snapshot, stack: Stack, names: Collection
     stack.services = [spec for spec in stack.services if spec.name not in names]
     for service in filter(None, (service_named(snapshot, name) for name in sorted(names))):
         stack.external.append(("service", service.spec.name))
-        used = set(kinds.keys_used_by(service.spec))
+        used = set(kinds.keys_used_by_service(service.spec))
         for kind, specs in ((kinds.KINDS["secret"], stack.secrets), (kinds.KINDS["config"], stack.configs)):
             newest = filter(None, (snapshot.table(kind).by_name(spec.name) for spec in specs))
             current = {obj.spec.name for obj in newest if (kind, obj.id) in used}
@@ -86,7 +89,7 @@ def _objects_used_by(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[tuple[Ki
     for attachment in spec.task.networks:
         if network := snapshot.networks.get(attachment.network) or snapshot.networks.by_name(attachment.network):
             yield "network", network.spec.name
-    for kind, id_ in kinds.keys_used_by(spec):
+    for kind, id_ in kinds.keys_used_by_service(spec):
         if kind in (kinds.SECRET, kinds.CONFIG) and (obj := snapshot.get(kind, id_)):
             yield "secret" if kind is kinds.SECRET else "config", obj.spec.name
 

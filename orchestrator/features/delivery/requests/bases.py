@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.store import Snapshot
 from orchestrator.features.delivery.releases.contents import by_name, capture_stack
-from orchestrator.features.delivery.releases.scope import services_named_by
+from orchestrator.features.delivery.releases.scope import services_deployed_by
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_outcome
 
@@ -40,7 +40,7 @@ def services_changed_since_request(
         is_recent = not has_outcome(release) or seconds_of(release.meta.updated_at) >= seconds_of(request.created_at)
         if is_recent and (release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or 0 < release.request < request.number):
             released |= _spec_checksums(
-                spec for spec in release.contents.services if spec.name in services_named_by(release)
+                spec for spec in release.contents.services if spec.name in services_deployed_by(release)
             )
     wanted = by_name(stack, "service")
     for spec in running:

@@ -15,7 +15,7 @@ from swarm.specs.storage.replacements import emptying_refusal
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, ReleaseCheck, StackRequest
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.volumes.emptying import (
@@ -67,7 +67,7 @@ def deploy(
     if request.uncounted:
         stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
         keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
-    entry = _new_or_retried_request(ledger, trigger, options, now)
+    entry = _add_or_resume_request(ledger, trigger, options, now)
     request = with_policy_defaults(snapshot, _with_check_authors(request, options.author(trigger)))
     changes, options = store_stack_settings(snapshot, request, stack, options, now, ids=ids)
     is_request = not request.rehearse.only
@@ -120,7 +120,7 @@ def _begin_request(
     name, prune, asks_rehearsal = stack.name, bool(options.pruning), request.HasField("rehearse")
     made = deploy_with_policy(snapshot, stack, options, now, ids)
     risks, may_wait = [], entry.trigger in UNATTENDED
-    if may_wait and stack_named(snapshot, name).policy.rehearse and not asks_rehearsal:
+    if may_wait and stored_stack_or_empty(snapshot, name).policy.rehearse and not asks_rehearsal:
         risks.append(
             "it turns rehearsals off, because its Compose files omit, misspell or disable `x-release.rehearse`"
         )
@@ -143,7 +143,7 @@ def _begin_request(
         history.record_manual_changes(now)
         history.set_contents(held, stack)
         hold_for_approval(snapshot, entry, held, risks, uses)
-        return SubmittedRelease(history.commits(candidates.add_rehearsal_record(snapshot, held)), held)
+        return SubmittedRelease(history.commits(candidates.add_rehearsal_record_and_prune_old(snapshot, held)), held)
     if rehearses:
         return rehearsals.begin_rehearsal(snapshot, stack, options, now, ids)
     if request.rehearse.only:
@@ -180,7 +180,7 @@ def record_refused_deployment(
     return [*chain(*ledger.commits(ids))] if snapshot.releases.named(name) else []
 
 
-def _new_or_retried_request(
+def _add_or_resume_request(
     ledger: RequestLedger, trigger: StackRequest.Trigger.ValueType, options: ReleaseOptions, now: float
 ) -> StackRequest:
     if trigger == StackRequest.TRIGGER_PUSH:

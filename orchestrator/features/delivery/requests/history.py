@@ -24,7 +24,7 @@ def describe_requests(snapshot: Snapshot, name: str, now: float, audit: AuditLog
         if record and request.stage == StackRequest.STAGE_REHEARSING:
             request.detail = rehearsals.describe_progress(snapshot, record, now)
         elif record and request.stage == StackRequest.STAGE_RELEASING:
-            request.detail = _describe_wait(snapshot, record, now)
+            request.detail = _describe_release_progress(snapshot, record, now)
         elif (
             record
             and request.stage == StackRequest.STAGE_WAITING
@@ -35,7 +35,7 @@ def describe_requests(snapshot: Snapshot, name: str, now: float, audit: AuditLog
             yield request
 
 
-def _describe_wait(snapshot: Snapshot, release: Release, now: float) -> str:
+def _describe_release_progress(snapshot: Snapshot, release: Release, now: float) -> str:
     if release.state == RELEASE_STATE_PENDING:
         return f"waits for job {release.awaited[-1]}" if release.awaited else "".join(release.steps[-1:]).strip()
     for entry in release.services:

@@ -13,7 +13,7 @@ from swarm.basics.ids import IdSource
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.stacks_pb2 import Release, StackRequest
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.features.delivery.releases import candidates
@@ -40,7 +40,7 @@ class RequestLedger:
 
     def __init__(self, snapshot: Snapshot, name: str, running: Collection[str] | None = None) -> None:
         self.snapshot, self.name, self._running = snapshot, name, running
-        self.requests = list(copy_of(stack_named(snapshot, name)).requests)  # the oldest first
+        self.requests = list(copy_of(stored_stack_or_empty(snapshot, name)).requests)  # the oldest first
         self.source = copy_of(snapshot.table(kinds.SOURCE).by_name(name) or Source())
         self._ended: list[Change] = []
         self._refresh_requests(snapshot)
@@ -82,7 +82,7 @@ class RequestLedger:
         *earlier, last = decided or [[]]
         after = self.snapshot.with_changes(merge_changes([*chain(*earlier), *last, *self._ended]))
         self._refresh_requests(after)
-        stack, source = copy_of(stack_named(after, self.name)), copy_of(self.source)
+        stack, source = copy_of(stored_stack_or_empty(after, self.name)), copy_of(self.source)
         del stack.requests[:]
         for each in self.requests:
             if (

@@ -57,18 +57,18 @@ def update_deployments_from_requests(
         deployment.ClearField("retry_at")
         is_final = index or deployment.state == Deployment.ROLLED_BACK or deployment.release not in (0, *releases)
         if request.number and (is_open(deployment) or not is_final):
-            _update_from_request(
+            _update_deployment_and_log(
                 snapshot, source, deployment, with_outcome_of_identical_release(snapshot, source.spec.name, request)
             )
     if source.status.deployments:
         _mark_served_or_superseded(source, releases)
 
 
-def _update_from_request(snapshot: Snapshot, source: Source, deployment: Deployment, request: Request) -> None:
+def _update_deployment_and_log(snapshot: Snapshot, source: Source, deployment: Deployment, request: Request) -> None:
     rehearsal = snapshot.releases.get(request.rehearsal_id)
     is_reported = deployment.rehearsal_id == request.rehearsal_id and deployment.state != Deployment.REHEARSING
     if rehearsal and has_outcome(rehearsal) and not is_reported and deployment.id == source.status.deployments[0].id:
-        source.status.log += _rehearsal_log(rehearsal, source.status.log)
+        source.status.log += _new_log_lines_of_rehearsal(rehearsal, source.status.log)
     deployment.state, deployment.error = STATES[request.stage], request.detail
     deployment.release, deployment.rehearsal_id = request.release, request.rehearsal_id
     deployment.waiting_request = request.number if request.stage == Request.STAGE_WAITING else 0
@@ -83,7 +83,7 @@ def _update_from_request(snapshot: Snapshot, source: Source, deployment: Deploym
         _remember_rolled_back_inputs(source, deployment)
 
 
-def _rehearsal_log(rehearsal: stacks.Release, log: str) -> str:
+def _new_log_lines_of_rehearsal(rehearsal: stacks.Release, log: str) -> str:
     """Returns the lines that a rehearsal (the trial of a release on a clone) adds to the source's log.
 
     It leaves out the warnings from the rehearsal's start, which `log` has already."""
@@ -117,7 +117,7 @@ def _mark_served_or_superseded(source: Source, releases: Mapping[int, stacks.Rel
         newest.state, newest.error = Deployment.SUPERSEDED, f"release {current.number} has replaced it"
 
 
-def record_rollback(source: Source, restored: int) -> None:
+def pause_source_and_record_rollback(source: Source, restored: int) -> None:
     """Records in the source that a user returns the stack to the release `restored`.
 
     It pauses the source, because the next push would otherwise undo the rollback. It also marks later deployments with

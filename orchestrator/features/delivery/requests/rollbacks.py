@@ -18,7 +18,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, StackRequest
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_STARTED, ServiceSpec
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.update_status import is_automatic_rollback
 from orchestrator.core.store import Snapshot, copy_of
@@ -31,7 +31,7 @@ from orchestrator.features.delivery.releases.outcomes import is_converged_and_st
 from orchestrator.features.delivery.releases.rollbacks import options_for_undoing
 from orchestrator.features.delivery.requests.deploying import store_request
 from orchestrator.features.delivery.requests.ledger import RequestLedger
-from orchestrator.features.delivery.requests.pushes import record_rollback
+from orchestrator.features.delivery.requests.pushes import pause_source_and_record_rollback
 from orchestrator.features.delivery.requests.states import release_or_rehearsal_of, with_outcome_of_identical_release
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_ever_served, has_failed, has_outcome, has_served
@@ -72,10 +72,10 @@ def roll_back(
     if number and if_failed:
         raise InvalidArgument("--if-failed returns to what ran before the failed release; give it without --to")
     beginning.check_stack_size(snapshot, Stack(name))
-    if stack_named(snapshot, name).removing:
+    if stored_stack_or_empty(snapshot, name).removing:
         raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
     ledger, history = RequestLedger(snapshot, name), ReleaseHistory(snapshot, name, ids)
-    target, undoes_last, is_declined = _choose_rollback_target(
+    target, undoes_last, is_declined = _record_manual_changes_and_choose_target(
         ledger, history, number, options.user, now, if_failed=if_failed
     )
     if undoes_last:
@@ -93,7 +93,7 @@ def roll_back(
         options = _refuse_or_warn_of_one_way_release(history, target, options, is_allowed=crosses_one_way or dry_run)
         made = beginning.roll_back(history, target, options, now, dry_run=dry_run, empty=empty)
     if ledger.source.id and target:
-        record_rollback(ledger.source, target.number)
+        pause_source_and_record_rollback(ledger.source, target.number)
         made.release.warnings.append(
             "the rollback pauses the automatic deployment of new commits and images; to continue: "
             + swarmctl("source resume {}", name)
@@ -107,7 +107,7 @@ class _TargetChoice(NamedTuple):
     is_declined: bool = False  # there is no target because `_must_rollback_do_nothing`
 
 
-def _choose_rollback_target(
+def _record_manual_changes_and_choose_target(
     ledger: RequestLedger, history: ReleaseHistory, number: int, user: str, now: float, *, if_failed: bool
 ) -> _TargetChoice:
     """Chooses the release to return to. `number` is 0 if the user has named none. Raises SwarmError.
@@ -147,7 +147,7 @@ def _last_request_of(ledger: RequestLedger, user: str) -> StackRequest:
     return next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
 
 
-def _is_last_deployer(ledger: RequestLedger, history: ReleaseHistory, user: str) -> bool:
+def _is_last_release_own_deployment(ledger: RequestLedger, history: ReleaseHistory, user: str) -> bool:
     """Whether the user's last request is a deployment, and that deployment made the stack's last release."""
     own, last = _last_request_of(ledger, user), history.last
     return (own.trigger, own.release) == (StackRequest.TRIGGER_DEPLOY, last.number) and not last.restores
@@ -157,7 +157,7 @@ def _is_last_release_own_and_unsuccessful(ledger: RequestLedger, history: Releas
     """Whether the last release is the user's last deployment, and has failed or has no outcome yet."""
     last = history.last
     is_unserved = not has_outcome(last) or (last.state == stacks.RELEASE_STATE_FAILED and not has_ever_served(last))
-    return is_unserved and _is_last_deployer(ledger, history, user)
+    return is_unserved and _is_last_release_own_deployment(ledger, history, user)
 
 
 def _must_rollback_do_nothing(
@@ -169,7 +169,7 @@ def _must_rollback_do_nothing(
     is also so if the user's deployment has just failed and left nothing to undo. With `if_failed`, it is also so unless the
     last release is the user's unsuccessful deployment, or a failed deployment while some service is not stable."""
     snapshot, last = history.snapshot, history.last
-    if last.state == stacks.RELEASE_STATE_SUPERSEDED and _is_last_deployer(ledger, history, user):
+    if last.state == stacks.RELEASE_STATE_SUPERSEDED and _is_last_release_own_deployment(ledger, history, user):
         return True  # what runs is the change of another command
     if not if_failed:
         return _follows_own_failed_deployment(ledger, history, user, now)

@@ -18,7 +18,7 @@ MAX_IDLE = 50  # each takes a loop device and a mount namespace
 MAX_SHARE = 0.25  # of the disk's space that they could take; Raft's log is on that disk too
 
 
-class Workspaces:
+class WorkspaceCache:
     """Holds the workspace of each source, and frees those that exceed the disk budget."""
 
     def __init__(self, store: Store, directory: Path) -> None:

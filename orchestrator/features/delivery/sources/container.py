@@ -99,12 +99,12 @@ def oci_spec(
             "namespaces": [{"type": kind} for kind in ("mount", "pid", "ipc", "uts")],
             "cgroupsPath": f"/swarm-sandbox-{id_}",
             "resources": _memory_limits(),
-            "seccomp": calls | {"syscalls": _allow_syscall("umount2", calls["syscalls"])},
+            "seccomp": calls | {"syscalls": _rules_with_syscall_allowed("umount2", calls["syscalls"])},
         },
     }
 
 
-def _allow_syscall(call: str, rules: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+def _rules_with_syscall_allowed(call: str, rules: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
     others = [rule | {"names": [name for name in rule["names"] if name != call]} for rule in rules]
     return [*others, {"names": [call], "action": "SCMP_ACT_ALLOW"}]
 

@@ -32,7 +32,7 @@ from orchestrator.core.store.watch import Events
 from orchestrator.features.delivery.requests.ledger import RequestLedger
 from orchestrator.features.delivery.requests.states import FIRST_RETRY, move_to_next_stage
 from orchestrator.features.delivery.sources import deployments
-from orchestrator.features.delivery.sources.budget import Workspaces
+from orchestrator.features.delivery.sources.budget import WorkspaceCache
 from orchestrator.features.delivery.sources.repository import PollResult
 from orchestrator.features.delivery.sources.workers import SourceProcesses
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
@@ -50,7 +50,7 @@ class SourceFollower:
     clock: Clock
     ids: IdSource
     workers: SourceProcesses
-    workspaces: Workspaces
+    workspaces: WorkspaceCache
 
     def __post_init__(self) -> None:
         self._triggers: dict[str, asyncio.Event] = {}  # by the id of the source
@@ -88,9 +88,9 @@ class SourceFollower:
         with self.store.changes(kinds.SOURCE, kinds.RELEASE, kinds.STACK) as watch:
             source = await self._refresh_source(source_id)
             async with first_failure() as group:
-                following = group.create_task(self._keep_polling(source_id)) if polls else None
+                following = group.create_task(self._keep_polling_and_deploying(source_id)) if polls else None
                 async for events in watch:
-                    if not _concerns_stack(events, name):
+                    if not _may_concern_stack(events, name):
                         continue
                     before, source = source, await self._refresh_source(source_id)
                     if not (following and before and source) or before.spec == source.spec:
@@ -144,7 +144,7 @@ class SourceFollower:
             f"the status of Git source {source_id} was not stored, because other writes kept conflicting with it"
         )
 
-    async def _keep_polling(self, source_id: str) -> None:
+    async def _keep_polling_and_deploying(self, source_id: str) -> None:
         trigger = self._triggers[source_id] = asyncio.Event()
         try:
             while source := self.store.snapshot().table(kinds.SOURCE).get(source_id):
@@ -184,7 +184,7 @@ class SourceFollower:
         noted = await self._edit_source_and_requests(
             source.id, partial(self._record_poll_if_current, source.spec, polled, deployment_id)
         )
-        if noted is None or not _is_newest_deployment(noted, deployment_id, SourceDeployment.QUEUED):
+        if noted is None or not _is_newest_deployment_in_state(noted, deployment_id, SourceDeployment.QUEUED):
             return
 
         def start(ledger: RequestLedger) -> None:
@@ -196,12 +196,14 @@ class SourceFollower:
                 with self.workspaces.mark_as_queued(workspace) if lock.locked() else nullcontext():
                     await turn.enter_async_context(lock)
             started = await self._edit_source_and_requests(source.id, start)
-            if not started or not _is_newest_deployment(started, deployment_id, SourceDeployment.BUILDING):
+            if not started or not _is_newest_deployment_in_state(started, deployment_id, SourceDeployment.BUILDING):
                 return
-            if workspace.has_checkout or await self._fetch_again(started, polled, workspace):
+            if workspace.has_checkout or await self._refetch_or_interrupt_deployment(started, polled, workspace):
                 await self._deploy(source, deployment_id, workspace)
 
-    async def _fetch_again(self, source: Source, first: PollResult, workspace: SourceWorkspace) -> bool:
+    async def _refetch_or_interrupt_deployment(
+        self, source: Source, first: PollResult, workspace: SourceWorkspace
+    ) -> bool:
         """Fetches the files again into a workspace that was emptied to save disk space. Returns whether they are the
         same as at the `first` poll.
 
@@ -232,7 +234,7 @@ class SourceFollower:
         )
 
 
-def _concerns_stack(events: Events, stack: str) -> bool:
+def _may_concern_stack(events: Events, stack: str) -> bool:
     changed: Iterator[Any] = (each.new or each.old for each in events.changes or ())
     names = (each.stack if isinstance(each, Release) else each.spec.name for each in changed)
     return events.changes is None or stack in names
@@ -245,6 +247,6 @@ def _spec_without_generations(source: Source) -> SourceSpec:
     return spec
 
 
-def _is_newest_deployment(source: Source, deployment_id: str, state: SourceDeployment.State.ValueType) -> bool:
+def _is_newest_deployment_in_state(source: Source, deployment_id: str, state: SourceDeployment.State.ValueType) -> bool:
     deployments = source.status.deployments
     return bool(deployments) and (deployments[0].id, deployments[0].state) == (deployment_id, state)

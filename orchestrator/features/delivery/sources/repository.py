@@ -67,7 +67,7 @@ async def _poll_in_sandbox(
     job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}
     job |= {"known_hosts": spec.known_hosts or source.status.known_hosts, "known_commit": known_commit}
     team = team_of_source(snapshot, source)
-    addresses = _allowed_addresses(snapshot, team, await _resolve_host(team, server.host), server.port)
+    addresses = _addresses_allowed_for_team(snapshot, team, await _resolve_host(team, server.host), server.port)
     sandbox = Sandbox(server.host, server.port, addresses)
     sandbox.tunnel = partial(allowed_lfs_addresses, snapshot, team, addresses)
     code = None
@@ -113,7 +113,7 @@ async def allowed_lfs_addresses(
     network."""
     addresses = await _resolve_host(team, host)
     if team is not None:
-        return _allowed_addresses(snapshot, team, addresses, port)
+        return _addresses_allowed_for_team(snapshot, team, addresses, port)
     least = max(map(_address_scope, server))
     if allowed := [each for each in addresses if _address_scope(each) >= least]:
         return allowed
@@ -140,7 +140,9 @@ def _address_scope(address: str) -> _AddressScope:
     return _AddressScope.PUBLIC if is_public(parsed) and not is_metadata else _AddressScope.PRIVATE
 
 
-def _allowed_addresses(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], port: int) -> list[str]:
+def _addresses_allowed_for_team(
+    snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], port: int
+) -> list[str]:
     """The addresses to which the team may connect. Raises PermissionDenied if there is none."""
     if team is None:
         return addresses

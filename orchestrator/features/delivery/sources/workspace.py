@@ -48,12 +48,12 @@ class SourceWorkspace:
 
         Raises ResourceExhausted if that fails or times out."""
         try:
-            return await self._create() if self.namespace is None else self.namespace
+            return await self._create_and_mount() if self.namespace is None else self.namespace
         except OSError as error:
             reason = error.strerror or str(error) or "its disk does not answer"
             raise ResourceExhausted(f"the leader cannot create a file system for the checkout: {reason}") from error
 
-    async def _create(self) -> int:
+    async def _create_and_mount(self) -> int:
         words = (_MOUNTING, self.image, WORKSPACE_ON_HOST, limits.USER, limits.MAX_FILE_BYTES, limits.MAX_FILES)
         process = await start_helper(
             *("unshare", "--mount", "--propagation=slave", *python("-I", "-S", *map(str, words))),

@@ -34,7 +34,9 @@ def advice_for_changed_address(snapshot: Snapshot, node: Node) -> str:
         rejoin = swarmctl("swarm rejoin {}", sorted(split_address(each.manager.address)[0] for each in managers))
         advice += f". If the node is running, it does not know the managers' new addresses: run `{rejoin}` there"
     if snapshot.cluster is not None and snapshot.cluster.spec.firewall and not node.behind_nat:
-        subnets = (each for each in _private_subnets(node) if str(each) not in snapshot.cluster.spec.allow_from)
+        subnets = (
+            each for each in _private_subnets_of_last_address(node) if str(each) not in snapshot.cluster.spec.allow_from
+        )
         source = max(subnets, key=lambda subnet: subnet.prefixlen, default="ADDRESS")
         allow = swarmctl("swarm update --allow-from {}", str(source))
         advice += f". If it has a new address, which `{swarmctl('info')}` shows there, run `{allow}`"
@@ -61,7 +63,7 @@ def _has_changed_address_since(node: Node, time: float) -> bool:
     return node.status.HasField("moved_at") and seconds_of(node.status.moved_at) >= time
 
 
-def _private_subnets(node: Node) -> Iterator[IPv4Network]:
+def _private_subnets_of_last_address(node: Node) -> Iterator[IPv4Network]:
     """The private subnets of the node's host that contain its last address. DHCP takes the next one from the same subnet."""
     address = parse_ipv4(node.description.address)
     if address is not None and not address.is_global:

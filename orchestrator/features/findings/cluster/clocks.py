@@ -10,7 +10,7 @@ from swarm.v1.types_pb2 import Service, Volume
 from orchestrator.core.controllers.planned_times import end_of_recorded_period
 from orchestrator.core.controllers.runs import has_cron_schedule
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.backups.schedule import objects_with_backups
+from orchestrator.core.volumes.backups.schedule import objects_with_backup_target
 from orchestrator.features.findings.finding import NOTE, finding
 
 _CHECK_CLOCK_ADVICE = "check the leader's clock. If it is right, "
@@ -30,7 +30,7 @@ def future_date_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
                 _CHECK_CLOCK_ADVICE + "wait until that time",
                 severity=NOTE,
             )
-    for subject in objects_with_backups(snapshot):
+    for subject in objects_with_backup_target(snapshot):
         if is_ahead(date := seconds_of(subject.backup.contents_at), now):
             problem = (
                 f"has a backup dated {show_time(date, '')}, which is in the future. "

@@ -34,13 +34,13 @@ def skipped_object_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iter
 def failed_check_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
     """Reports the checks that raised an exception, because the list of findings may then be incomplete."""
     for fault in faults:
-        type_, name = _type_and_name_of(snapshot, fault)
+        type_, name = _type_and_name_to_report_under(snapshot, fault)
         start = "may have further problems" if name else "This list may be incomplete"
         problem = f"{start}, because {fault.step} fails{' on it' if name else ''} ({fault.error})"
         yield finding(type_, name, "not-checked", problem, REPORT_BUG_ADVICE)
 
 
-def _type_and_name_of(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
+def _type_and_name_to_report_under(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
     """The type and the name of the object under which a fault is reported.
 
     A task's fault is reported under its service. A fault of anything but a node, service or volume is reported under the
@@ -56,7 +56,7 @@ def _type_and_name_of(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
 
 
 def _skipped_object_finding(snapshot: Snapshot, fault: Fault) -> Finding:
-    type_, name = _type_and_name_of(snapshot, fault)
+    type_, name = _type_and_name_to_report_under(snapshot, fault)
     problem, advice = f"is skipped by the managers, because {fault.step} fails on it ({fault.error})", REPORT_BUG_ADVICE
     if type_ == "service":
         problem += ": its tasks keep running, but it may get no new ones"

@@ -35,7 +35,7 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
     if not node.status.HasField("unfit") or not (node.status.state == NODE_STATE_READY or is_out_of_service(node)):
         return None
     unfit, name = node.status.unfit, node_name(node)
-    problem, advice = f"is unfit: {why_unfit(node)}", _repair_advice(snapshot, node)
+    problem, advice = f"is unfit: {why_unfit(node)}", _advice_to_repair_disk_or_tunnels(snapshot, node)
     if unfit.spared:
         problem += ". It stays in service"
         if reason := _REASONS_TO_STAY_IN_SERVICE.get(unfit.spared):
@@ -52,7 +52,7 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
     return caused_by([cause("node", name, kind) for kind in finding_kinds_of_blocked_tunnels(snapshot)], found)
 
 
-def _repair_advice(snapshot: Snapshot, node: Node) -> str:
+def _advice_to_repair_disk_or_tunnels(snapshot: Snapshot, node: Node) -> str:
     if node.status.unfit.fault.kind != HostFault.KIND_TUNNELS:
         return "see `dmesg` on that host, repair its disk, and reboot it"
     if remedy := advice_for_lost_address(snapshot, node):

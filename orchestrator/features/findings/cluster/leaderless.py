@@ -21,7 +21,7 @@ from orchestrator.features.findings.finding import CRITICAL, WARNING, Answers, f
 from orchestrator.features.findings.routes.proxies import unserved_route_findings
 
 
-def missing_tasks(snapshot: Snapshot, answers: Answers) -> Iterator[types.Task]:
+def tasks_not_confirmed_by_agents(snapshot: Snapshot, answers: Answers) -> Iterator[types.Task]:
     """The tasks that the store shows as running, but that have stopped or whose node does not answer."""
     for node_id, answer in answers.items():
         running = set(answer.task_ids) if answer is not None else set()
@@ -39,7 +39,7 @@ def leaderless_findings(snapshot: Snapshot, answers: Answers) -> Iterator[Findin
     if not answers:
         return
     missing: dict[str, list[types.Task]] = {}
-    for task in missing_tasks(snapshot, answers):
+    for task in tasks_not_confirmed_by_agents(snapshot, answers):
         missing.setdefault(task.service_id, []).append(task)
     counts, causes = TaskCounter(snapshot), _causes_of_missing_leader(snapshot)
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
@@ -56,7 +56,7 @@ def leaderless_findings(snapshot: Snapshot, answers: Answers) -> Iterator[Findin
                 severity=WARNING if left else CRITICAL,
             )
             yield caused_by(causes, reported)
-    if _are_all_proxies_down(snapshot, answers):
+    if _is_no_proxy_known_to_run(snapshot, answers):
         yield from unserved_route_findings(
             snapshot, "bring back the managers: after a reboot, a proxy needs a leader to start", causes
         )
@@ -74,7 +74,7 @@ def _describe_missing_tasks(snapshot: Snapshot, missing: list[types.Task], answe
     return "; ".join(filter(None, (stopped and f"stopped on {stopped}", silent and f"no answer from {silent}")))
 
 
-def _are_all_proxies_down(snapshot: Snapshot, answers: Answers) -> bool:
+def _is_no_proxy_known_to_run(snapshot: Snapshot, answers: Answers) -> bool:
     proxies = [node.id for node in proxy_nodes(snapshot) if node.status.state != types.NODE_STATE_DOWN]
     without = {node_id for node_id, answer in answers.items() if answer is None or not answer.proxy}
     return bool(proxies) and without.issuperset(proxies)

@@ -45,7 +45,7 @@ class LimitUsage(NamedTuple):
 
 def limit_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports the limits that are reached, or nearly so. `now` is the wall-clock time."""
-    for usage in chain(_usage_of_image_limits(snapshot, now), _usage_of_other_limits(snapshot, now)):
+    for usage in chain(_usage_of_image_limits(snapshot, now), _usage_of_non_image_limits(snapshot, now)):
         if usage.used >= usage.limit * NEAR_LIMIT_SHARE:
             state = "reached" if usage.used >= usage.limit else "nearly reached"
             problem = f"is {state}: there are {usage.used:,} {usage.what}, and {usage.limit:,} are allowed"
@@ -74,7 +74,7 @@ def _usage_of_image_limits(snapshot: Snapshot, now: float) -> Iterator[LimitUsag
         yield max(crowded, key=lambda usage: (usage.is_problem, usage.used))
 
 
-def _usage_of_other_limits(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
+def _usage_of_non_image_limits(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
     issued = snapshot.cluster.certificates if snapshot.cluster is not None else ()
     valid = sum(seconds_of(each.expires_at) > now for each in issued)
     advice = f"issue fewer or shorter-lived ones, and wait until others expire; `{swarmctl('swarm ca --rotate')}` revokes all"

@@ -16,7 +16,7 @@ from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.members import why_quorum_needs_volume
-from orchestrator.core.volumes.node_data import data_of_node
+from orchestrator.core.volumes.node_data import data_lost_with_node
 from orchestrator.features.findings.causes import cause, caused_by
 from orchestrator.features.findings.cluster.addresses import (
     advice_for_changed_address,
@@ -54,10 +54,10 @@ def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iter
         yield finding("swarm", "", "just-started", problem, advice)
     yield from _unreachable_manager_findings(snapshot, observed, now)
     yield from _non_voter_findings(snapshot, consensus, now)
-    yield from _manager_count_findings(snapshot, consensus)
+    yield from _too_few_or_even_manager_findings(snapshot, consensus)
 
 
-def voters(consensus: ConsensusStatus) -> list[str]:
+def voting_manager_ids(consensus: ConsensusStatus) -> list[str]:
     """The ids of the managers with a vote."""
     return [member.member.node_id for member in consensus.members if not member.learner]
 
@@ -88,9 +88,9 @@ def advice_for_lost_host(snapshot: Snapshot, node_id: str) -> str:
 
     If services use volumes on that node, the advice is to recover these volumes first, or to wait for their failover."""
     node, lost = format_node_names(snapshot, [node_id]), snapshot.nodes.get(node_id)
-    found = [each for each in data_of_node(snapshot, lost) if each.must_leave] if lost is not None else []
+    found = [each for each in data_lost_with_node(snapshot, lost) if each.must_leave] if lost is not None else []
     names = [each.name for each in found if each.services]
-    idle = [each.name for each in found if not each.services and each.is_only_here]
+    idle = [each.name for each in found if not each.services and each.blocks_node_removal]
     replace, remove = swarmctl("node replace {} HOST", node), swarmctl("node rm --force {}", node)
     commands = remove if idle else f"{replace}; or: {remove}"  # a replacement refuses until no such data is left
     if need := next(
@@ -113,7 +113,7 @@ def advice_for_lost_host(snapshot: Snapshot, node_id: str) -> str:
 
 def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
     consensus = observed.consensus
-    count, lost = len(voters(consensus)), unreachable_voter_ids(consensus)
+    count, lost = len(voting_manager_ids(consensus)), unreachable_voter_ids(consensus)
     needed, left = count // 2 + 1, count - len(lost)
     remaining = f"{left} of {count} managers {'is' if left == 1 else 'are'} left, and {needed} are needed"
     if left < needed:
@@ -160,7 +160,7 @@ def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: f
 
 def _non_voter_findings(snapshot: Snapshot, consensus: ConsensusStatus, now: float) -> Iterator[Finding]:
     """Reports managers that have no Raft vote yet: as a note at first, and as a warning after JOIN_GRACE_PERIOD."""
-    voting, members = set(voters(consensus)), {member.member.node_id for member in consensus.members}
+    voting, members = set(voting_manager_ids(consensus)), {member.member.node_id for member in consensus.members}
     for node in sorted(snapshot.nodes, key=node_name):
         if (node.spec.desired_role or node.role) != types.NODE_ROLE_MANAGER or node.id in voting:
             continue
@@ -178,8 +178,8 @@ def _non_voter_findings(snapshot: Snapshot, consensus: ConsensusStatus, now: flo
         )
 
 
-def _manager_count_findings(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
-    count, cluster = len(voters(consensus)), snapshot.cluster
+def _too_few_or_even_manager_findings(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
+    count, cluster = len(voting_manager_ids(consensus)), snapshot.cluster
     left_behind = [] if cluster is None else [each for each in cluster.revoked_nodes if each.epoch == cluster.epoch]
     advice = _advice_to_add_managers(2 if count == 1 else 1, workers=sum(map(_can_be_promoted, snapshot.nodes)))
     severity, since = NOTE, 0.0

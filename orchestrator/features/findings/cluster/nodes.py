@@ -33,7 +33,7 @@ from orchestrator.features.findings.storage.volumes import advice_while_volumes_
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
 
 
-def count_recent_node_failures(history: EventHistory, now: float) -> Counter[str]:
+def count_recent_unexplained_node_failures(history: EventHistory, now: float) -> Counter[str]:
     """How often each node went down within the last FLAP_WINDOW seconds, by node id.
 
     Ignores the times when a node left the swarm, announced its shutdown, or was marked down for a faulty disk or tunnel.
@@ -47,7 +47,7 @@ def count_recent_node_failures(history: EventHistory, now: float) -> Counter[str
     )
 
 
-def times_of_recent_node_failures(history: EventHistory, now: float) -> list[float]:
+def times_when_nodes_recently_went_down(history: EventHistory, now: float) -> list[float]:
     """The times at which nodes went down recently, for any cause. Includes nodes that are back or were removed."""
     events = history.events_since("node", "update", since=now - FLAP_WINDOW)
     return [seconds_of(event.at) for event in events if event.attributes.get("state.new") == "down"]

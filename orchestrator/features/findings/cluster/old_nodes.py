@@ -21,7 +21,7 @@ def is_refused_as_too_old(node: Node) -> bool:
     return is_too_old(node.description) and node.status.state != NODE_STATE_READY and not has_left(node)
 
 
-def old_node_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+def too_old_node_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     for node in sorted(filter(is_refused_as_too_old, snapshot.nodes), key=node_name):
         problem = (
             f"is down, and its version {node.description.engine_version} is too old for this swarm: "

@@ -16,7 +16,7 @@ def address_to_probe(node: Node) -> str:
     return join_address(node.description.address, node.description.agent_port or AGENT_PORT)
 
 
-def is_down_without_known_cause(node: Node) -> bool:
+def is_down_without_heartbeats(node: Node) -> bool:
     """Whether the node is down and sends no heartbeats. False if it is marked down only for a faulty disk or tunnel.
 
     Also true after an announced shutdown, because the host may since have booted with a wrong date."""

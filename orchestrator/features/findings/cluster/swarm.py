@@ -29,10 +29,10 @@ _UPGRADE = swarmctl("swarm upgrade")
 
 def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
     if snapshot.cluster is not None:
-        yield from _ca_findings(snapshot, snapshot.cluster, now)
+        yield from _ca_expiry_and_rotation_findings(snapshot, snapshot.cluster, now)
         yield from _expiring_certificate_findings(snapshot.cluster, now)
-        yield from _address_pool_findings(snapshot, snapshot.cluster.spec)
-        yield from _upgrade_findings(snapshot.cluster)
+        yield from _nearly_full_address_pool_findings(snapshot, snapshot.cluster.spec)
+        yield from _unfinished_upgrade_findings(snapshot.cluster)
     yield from _nearly_full_network_findings(snapshot)
     yield from _mixed_version_findings(snapshot)
     for team, why in sorted(observed.undelivered.items()):
@@ -42,7 +42,7 @@ def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterat
         yield finding("team" if team else "swarm", team, "notifications", problem, advice)
 
 
-def _ca_findings(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iterator[Finding]:
+def _ca_expiry_and_rotation_findings(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iterator[Finding]:
     left = CA_EXPIRES_SOON
     if cluster.ca.certificate_pem:
         left = expiry(cluster.ca.certificate_pem) - now
@@ -97,7 +97,7 @@ def _describe_expiry(left: float) -> str:
     return f"expires in {left / DAY:.0f} days" if left > 0 else "has expired"
 
 
-def _address_pool_findings(snapshot: Snapshot, spec: types.ClusterSpec) -> Iterator[Finding]:
+def _nearly_full_address_pool_findings(snapshot: Snapshot, spec: types.ClusterSpec) -> Iterator[Finding]:
     length = spec.subnet_prefix_length or DEFAULT_PREFIX_LENGTH
     pools = [ipaddress.IPv4Network(pool, strict=False) for pool in spec.address_pools or DEFAULT_POOLS]
     room = sum(1 << max(0, length - pool.prefixlen) for pool in pools)
@@ -131,7 +131,7 @@ def _nearly_full_network_findings(snapshot: Snapshot) -> Iterator[Finding]:
             )
 
 
-def _upgrade_findings(cluster: types.Cluster) -> Iterator[Finding]:
+def _unfinished_upgrade_findings(cluster: types.Cluster) -> Iterator[Finding]:
     labels = cluster.spec.labels
     if HEARTBEAT_LABEL in labels:
         yield finding(

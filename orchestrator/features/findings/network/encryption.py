@@ -34,7 +34,7 @@ def encryption_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         return
     ready = _ready_nodes(snapshot)
     if not cluster.spec.encryption.enabled and len(snapshot.nodes) > 1:
-        yield from _unencrypted_ipv6_findings(ready)
+        yield from _ipv6_needs_encryption_findings(ready)
     if cluster.HasField("mesh"):
         yield from filter(None, (cannot_encrypt_finding(snapshot, node) for node in ready))
         yield from _stuck_rotation_findings(snapshot, cluster.mesh, now)
@@ -69,7 +69,7 @@ def cannot_encrypt_finding(snapshot: Snapshot, node: types.Node) -> Finding | No
     return finding("node", node_name(node), "cannot-encrypt", problem, advice or "see the log of swarmd there")
 
 
-def _unencrypted_ipv6_findings(ready: Iterable[types.Node]) -> Iterator[Finding]:
+def _ipv6_needs_encryption_findings(ready: Iterable[types.Node]) -> Iterator[Finding]:
     if names := _join_node_names(filter(has_ipv6_tunnel, ready)):
         problem = f"Nodes with an IPv6 address cannot use overlay networks that are not encrypted: {names}"
         yield finding("swarm", "", "ipv6-unencrypted", problem, _ENCRYPT)

@@ -82,15 +82,15 @@ def _ambiguous_host_name_findings(snapshot: Snapshot, cluster: Cluster) -> Itera
         chosen, bearers = sorted(named.node_ids), sorted(node.id for node in snapshot.nodes if constraint.allows(node))
         if chosen != bearers or len(chosen) > 1:
             problem = (
-                f"The proxy constraint {text} selects {_describe_nodes(chosen)}, "
-                f"and that name belongs to {_describe_nodes(bearers)}"
+                f"The proxy constraint {text} selects {_describe_node_ids(chosen)}, "
+                f"and that name belongs to {_describe_node_ids(bearers)}"
             )
             by_id = swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint node.id==ID", text)
             advice = f"any host can take a name, so choose the proxy by its id: {by_id}"
             yield finding("swarm", "", "proxy-constraint", problem, advice, severity=NOTE)
 
 
-def _describe_nodes(ids: list[str]) -> str:
+def _describe_node_ids(ids: list[str]) -> str:
     return f"{'nodes' if len(ids) > 1 else 'node'} {some_of(ids)}" if ids else "no node"
 
 

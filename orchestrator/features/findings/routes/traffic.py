@@ -36,7 +36,7 @@ def has_failed_requests(traffic: Traffic) -> bool:
     return any(each.closed or any(map(errors, each.routes.values())) for each in traffic.services.values())
 
 
-def choose_traffic_windows(minute: Traffic, short: Traffic) -> Traffic:
+def traffic_of_shortest_usable_window(minute: Traffic, short: Traffic) -> Traffic:
     """Returns each service's traffic from `short`, or from `minute` if `short` has fewer than MIN_REQUESTS of its requests."""
     busy = {
         id_: each
@@ -60,13 +60,18 @@ def failing_services(
         known = before.get(service.id)
         if known is not None and not any(task.revision_id in known.requests.blamed for task in tasks):
             known = None
-        seen, newest = (_count_requests(tasks, each.services.get(service.id), now) for each in (traffic, recent))
+        seen, newest = (
+            _count_requests_of_serving_revisions(tasks, each.services.get(service.id), now)
+            for each in (traffic, recent)
+        )
         if (failing := _updated_failure_record(known, seen, now, still_fails=bool(newest.failed))) is not None:
             found[service.id] = failing
     return found
 
 
-def _count_requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: float) -> RequestCounts:
+def _count_requests_of_serving_revisions(
+    tasks: Sequence[Task], counted: ServiceTraffic | None, now: float
+) -> RequestCounts:
     """Sums up a service's requests, counting only the versions (revisions) of the service that `tasks` run."""
     counted, revisions = counted or ServiceTraffic(), {task.revision_id for task in tasks}
     answers = {id_: counted.revisions[id_] for id_ in revisions if id_ in counted.revisions}

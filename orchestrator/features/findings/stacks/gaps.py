@@ -10,7 +10,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.finding import finding
 
 
-def ignored_protection_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def ignored_security_setting_findings(snapshot: Snapshot) -> Iterator[Finding]:
     by_stack: dict[str, set[str]] = {}
     for service in snapshot.services:
         labels = service.spec.labels

@@ -134,10 +134,12 @@ def _is_release_still_current(snapshot: Snapshot, release: Release, since_target
         return False
     if any(each.number > release.number and _has_changed_stack(each) for each in since_target):
         return False
-    return not any(_was_changed_since_release(snapshot, each, release) for each in services_of(snapshot, release.stack))
+    return not any(
+        _has_task_spec_changed_since_release(snapshot, each, release) for each in services_of(snapshot, release.stack)
+    )
 
 
-def _was_changed_since_release(snapshot: Snapshot, service: Service, release: Release) -> bool:
+def _has_task_spec_changed_since_release(snapshot: Snapshot, service: Service, release: Release) -> bool:
     """Whether a command or an automatic rollback changed the service's task spec after the release.
 
     Scaling and restarts are ignored."""

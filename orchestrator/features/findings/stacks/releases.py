@@ -13,7 +13,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Service, Task
 
-from orchestrator.core.controllers.runs import active_job_task
+from orchestrator.core.controllers.runs import active_task_of_unscheduled_job
 from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.services.crashes import crash_loop_began_at
 from orchestrator.core.services.databases import rollback_endangers_data
@@ -27,12 +27,12 @@ from orchestrator.features.findings.storage.data import advice_to_restore_data
 LONG_WAIT = 600.0  # seconds after which a job that holds up a release is a problem
 
 
-def release_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+def jobs_blocking_release_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     for release in sorted(snapshot.releases, key=lambda release: (release.stack, release.number)):
         if release.state != stacks.RELEASE_STATE_PENDING and not release.pruning:
             continue
         for job in filter(None, map(snapshot.services.by_name, release.awaited)):
-            if active_job_task(snapshot, job) is not None and _was_started_before_release(job, release):
+            if active_task_of_unscheduled_job(snapshot, job) is not None and _was_started_before_release(job, release):
                 name, since = job.spec.name, seconds_of(release.meta.updated_at)
                 yield finding(
                     "service",

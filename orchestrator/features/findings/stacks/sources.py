@@ -46,12 +46,15 @@ def source_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield finding("source", name, "paused", problem, swarmctl("source resume {}", name), severity=NOTE)
         elif status.error:
             problem = f"cannot read {source.spec.url}: {status.error}"
-            yield finding("source", name, "unreachable", problem, _retry_advice(name))
+            yield finding("source", name, "unreachable", problem, _advice_to_sync_source_now(name))
         elif is_retrying or (newest.state == SourceDeployment.FAILED and not newest.waiting_request):
             again = ", and tries again" if is_retrying or newest.HasField("retry_at") else ""
             advice = swarmctl("source logs {}", name)
             if newest.retries and not again:
-                again, advice = f" in {newest.retries + 1} attempts", f"push a fix; or, {_retry_advice(name)}"
+                again, advice = (
+                    f" in {newest.retries + 1} attempts",
+                    f"push a fix; or, {_advice_to_sync_source_now(name)}",
+                )
             problem = f"failed to deploy commit {commit}{again}: {reason}"
             yield finding("source", name, "deployment-failed", problem, advice)
         elif newest.state == SourceDeployment.ROLLED_BACK:
@@ -66,7 +69,7 @@ def source_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield from _followed_image_findings(snapshot, source)
 
 
-def _retry_advice(name: str) -> str:
+def _advice_to_sync_source_now(name: str) -> str:
     return "to try again now: " + swarmctl("source sync {}", name)
 
 
@@ -90,7 +93,9 @@ def _followed_image_findings(snapshot: Snapshot, source: Source) -> Iterator[Fin
         elif state == FollowedImage.AVAILABLE:
             advice = _advice_to_update_images(snapshot, source, images)
         reason = " ".join(images[0].error.split())
-        yield finding("source", name, kind, f"{text}: {reason}" if reason else text, advice or _retry_advice(name))
+        yield finding(
+            "source", name, kind, f"{text}: {reason}" if reason else text, advice or _advice_to_sync_source_now(name)
+        )
 
 
 def _is_image_state_current(snapshot: Snapshot, source: Source, image: FollowedImage) -> bool:

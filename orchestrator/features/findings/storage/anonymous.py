@@ -93,7 +93,7 @@ def _abandoned_volume_findings(
             stored_volume_or_placeholder(snapshot, name).home,
         )
         if home.node_id in ("", node.id) and not _is_volume_needed(snapshot, name, tasks):
-            yield _abandoned_volume_finding(snapshot, service, node, name, _mount_target_of(name, tasks))
+            yield _abandoned_volume_finding(snapshot, service, node, name, _mount_path_in_container(name, tasks))
 
 
 def lost_anonymous_volume_findings(snapshot: Snapshot, volume: Volume) -> list[Finding] | None:
@@ -117,7 +117,7 @@ def lost_anonymous_volume_findings(snapshot: Snapshot, volume: Volume) -> list[F
     advice = f"let that host join again; {_advice_to_use_older_files(snapshot, name)}{_removal_advice(name)}"
     return [
         _missing_files_finding(
-            service, name, _mount_target_of(name, tasks), f"{host}, which was removed from the swarm", advice
+            service, name, _mount_path_in_container(name, tasks), f"{host}, which was removed from the swarm", advice
         )
     ]
 
@@ -131,7 +131,7 @@ def _is_volume_needed(snapshot: Snapshot, name: str, tasks: tuple[Task, ...]) ->
     return is_used or any(mounts_volume(each.spec.task, name) for each in snapshot.services)
 
 
-def _mount_target_of(name: str, tasks: tuple[Task, ...]) -> str:
+def _mount_path_in_container(name: str, tasks: tuple[Task, ...]) -> str:
     paths = ((task, each.target) for task in tasks for each in task.status.anonymous_volumes)
     stem = name.rpartition("-")[0]
     return next((path for task, path in paths if lasting_name(task, path).rpartition("-")[0] == stem), "")

@@ -23,8 +23,12 @@ from orchestrator.core.queries.restores import (
 )
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.backups.dates import last_complete_backup_at
-from orchestrator.core.volumes.backups.schedule import backup_due_at, objects_with_backups, why_backup_cannot_start
+from orchestrator.core.volumes.backups.dates import last_backup_with_all_images_at
+from orchestrator.core.volumes.backups.schedule import (
+    backup_due_at,
+    objects_with_backup_target,
+    why_backup_cannot_start,
+)
 from orchestrator.core.volumes.backups.sets import backup_groups, last_complete_set_at
 from orchestrator.features.findings.causes import cause, caused_by
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Kind, finding
@@ -36,7 +40,7 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports the problems of backups. `now` is the wall-clock time."""
     if is_on_standby(snapshot.cluster):
         return  # that has a finding of its own
-    for subject in objects_with_backups(snapshot):
+    for subject in objects_with_backup_target(snapshot):
         if not isinstance(subject, Volume):
             type_, name, what = "swarm", "", "The swarm's state was"
             other_way = "choose another target: " + swarmctl("swarm update --backup-to TARGET")
@@ -75,7 +79,7 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         yield caused_by(causes, finding(type_, name, kind, f"{what} {when}: {why}", advice))
 
 
-def backup_set_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def non_simultaneous_backup_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Reports volumes that should be backed up at the same instant, but were not."""
     if is_on_standby(snapshot.cluster) or not any(each.backup.set_problem for each in snapshot.table(kinds.VOLUME)):
         return
@@ -89,7 +93,7 @@ def backup_set_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield finding("volume", name, "backup-partial", problem, advice)
 
 
-def restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def stack_restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for stack in snapshot.table(kinds.STACK):
         name, restore = stack.spec.name, stack.restore
         if is_restore_running(restore):
@@ -125,5 +129,5 @@ def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:
         times[owner.name] = min(times.get(owner.name, math.inf), last_complete_set_at(volumes, now))
     found = sorted(times.items(), key=lambda pair: pair[1])
     if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
-        found.append(("", last_complete_backup_at(snapshot.cluster.backup, now)))
+        found.append(("", last_backup_with_all_images_at(snapshot.cluster.backup, now)))
     return [BackupAge(name=name, at=timestamp(at) if at else None) for name, at in found]

@@ -28,7 +28,7 @@ MENTIONED_FOR = 86400.0  # seconds for which a repaired difference is mentioned
 REPAIR_ADVICE = "the swarm repairs the copy by itself; check the disks of these nodes and of the primary node"
 
 
-class _ChecksumResult(NamedTuple):
+class _NodeComparisonResult(NamedTuple):
     node: Node
     comparison: CopyComparison
     differs: bool  # the node still has the copy, and its repair is pending
@@ -60,7 +60,7 @@ def holds_files_replaced_by_repair(snapshot: Snapshot, used: UsedVolume) -> bool
     return used.differing_files and volume is not None and bool(volume.home.node_id)
 
 
-def _checksum_results(snapshot: Snapshot, volume: Volume) -> Iterator[_ChecksumResult]:
+def _checksum_results(snapshot: Snapshot, volume: Volume) -> Iterator[_NodeComparisonResult]:
     """Yields the comparison result of each copy, including a former copy whose node has since become the primary node."""
     name, holders = volume.spec.name, {copy.node.id for copy in complete_copies_of(snapshot, volume)}
     ignored = untrusted_node_ids(snapshot, name)
@@ -73,7 +73,7 @@ def _checksum_results(snapshot: Snapshot, volume: Volume) -> Iterator[_ChecksumR
             volume.home.comparison if node.id == volume.home.node_id else volume_report_of(node, volume).comparison
         )
         if node.id not in ignored:
-            yield _ChecksumResult(
+            yield _NodeComparisonResult(
                 node, comparison, node.id in holders and comparison.differing > 0, kept_volumes(name, node)
             )
 
@@ -89,21 +89,21 @@ def _differing_file_findings(snapshot: Snapshot, volume: Volume, now: float) -> 
     if is_repaired:
         problem += "; that is repaired"
     if keeper := next((each for each in shown if each.kept), None):
-        advice = _advice_to_check_kept_files(snapshot, name, keeper)
+        advice = _advice_to_compare_overwritten_files(snapshot, name, keeper)
     else:
         advice = REPAIR_ADVICE if unsolved else ""
     since = min((seconds_of(each.comparison.found_at) for each in unsolved), default=0.0)
     yield finding("volume", name, "copy-differs", problem, advice, severity=WARNING if unsolved else NOTE, since=since)
 
 
-def _describe_difference(result: _ChecksumResult) -> str:
+def _describe_difference(result: _NodeComparisonResult) -> str:
     comparison = result.comparison
     files = f" in {differing_files(comparison)}" if comparison.differing or comparison.found else ""
     verb = "differs" if result.differs else "differed"
     return f"{verb} from its copy on {node_name(result.node)}{files}{where_kept(comparison, result.kept)}"
 
 
-def _advice_to_check_kept_files(snapshot: Snapshot, name: str, result: _ChecksumResult) -> str:
+def _advice_to_compare_overwritten_files(snapshot: Snapshot, name: str, result: _NodeComparisonResult) -> str:
     node, kept = node_reference(snapshot, result.node), result.kept[0]
     when = f"when {node} is back: " if result.node.status.state == NODE_STATE_DOWN else ""
     return (

@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import DATA_OUTCOME_RESTORED, DATA_OUTCOME_UNCHANGED, No
 from orchestrator.core.queries.update_status import is_rollback
 from orchestrator.core.services.databases import rollback_endangers_data
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.contents import nodes_reporting_volume
+from orchestrator.core.volumes.contents import trusted_nodes_reporting_volume
 from orchestrator.core.volumes.members import cluster_members_of
 from orchestrator.stacks.states import has_served
 
@@ -83,7 +83,7 @@ def _is_volume_snapshot_on_same_node(snapshot: Snapshot, kept: str, volume: str)
     """Whether one node has both `volume` and its volume snapshot `kept`.
 
     Without this check, any node could report a volume named `kept`, and the advice would restore that node's files."""
-    holders = {node.id for node in nodes_reporting_volume(snapshot, volume)}
+    holders = {node.id for node in trusted_nodes_reporting_volume(snapshot, volume)}
     return any(node.id in holders for node in snapshot.nodes.with_volume(kept))
 
 

@@ -11,8 +11,8 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Volume
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.tables import node_name, reported_volumes
-from orchestrator.core.volumes.contents import contents_reported_by, nodes_reporting_volume, untrusted_node_ids
+from orchestrator.core.store.tables import node_name, reported_volume_names
+from orchestrator.core.volumes.contents import contents_reported_by, trusted_nodes_reporting_volume, untrusted_node_ids
 from orchestrator.core.volumes.members import cluster_members_of
 from orchestrator.core.volumes.primary_nodes import is_primary_lost, services_using_volume
 from orchestrator.features.findings.finding import NOTE, finding
@@ -23,7 +23,7 @@ def ignored_contents_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Yields a note for each volume of which a node has files that the managers did not put there.
 
     Only volumes that a service uses are reported. Others may just share a name with a standalone container's volume."""
-    for name in sorted({name for node in snapshot.nodes for name in reported_volumes(node)}):
+    for name in sorted({name for node in snapshot.nodes for name in reported_volume_names(node)}):
         ignored = (snapshot.nodes[id_] for id_ in untrusted_node_ids(snapshot, name))
         nodes = [node for node in ignored if _may_have_unique_files(snapshot, node, name)]
         if nodes and (
@@ -67,7 +67,7 @@ def _commands_to_use_files_of_node(snapshot: Snapshot, volume: Volume, node: Nod
     Usually these pipe a backup from `node` into a restore. If the volume is not on a ready node, or has conflicting versions,
     the command is `volume promote`: the tasks then move to `node`, and use its files."""
     name, there = volume.spec.name, node_reference(snapshot, node)
-    holders = [each for each in nodes_reporting_volume(snapshot, name) if volume.home.node_id in ("", each.id)]
+    holders = [each for each in trusted_nodes_reporting_volume(snapshot, name) if volume.home.node_id in ("", each.id)]
     ready = [node_reference(snapshot, each) for each in holders if each.status.state == NODE_STATE_READY]
     if ready and not volume.home.conflict:
         restore = swarmctl("volume restore --restart --node {} {}", ready[0] if len(ready) == 1 else "NODE", name)

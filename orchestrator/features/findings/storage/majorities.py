@@ -59,7 +59,7 @@ def _has_lost_majority(members: Sequence[QuorumMember]) -> bool:
 
 
 def _advice_to_regain_majority(snapshot: Snapshot, quorum: Quorum, missing: Sequence[QuorumMember]) -> str:
-    if not any(_waits_for_data(each) or _is_on_lost_node(snapshot, each) for each in missing):
+    if not any(_waits_for_data(each) or _is_on_down_node(snapshot, each) for each in missing):
         return swarmctl("service ps {}", sorted({each.service.spec.name for each in missing}))
     advice = "bring their nodes back, because an empty member cannot join without a majority. If their data is lost, "
     volumes = [stored_volume_or_placeholder(snapshot, name) for name in volumes_written_by_quorum(snapshot, quorum)]
@@ -69,7 +69,7 @@ def _advice_to_regain_majority(snapshot: Snapshot, quorum: Quorum, missing: Sequ
     return f"{advice}rebuild the cluster from a remaining member, as the program's manual says"
 
 
-def add_quorum_state(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> Finding:
+def adjust_finding_to_quorum_state(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> Finding:
     """Adjusts a finding about a member of the quorum to the quorum's state, and returns that finding.
 
     If some members are unhealthy but a majority remains, the finding says so, and is at most a warning. If the majority is
@@ -90,16 +90,20 @@ def add_quorum_state(snapshot: Snapshot, quorum: Quorum | None, found: Finding) 
     return found
 
 
-def add_quorum_state_if_tasks_missing(snapshot: Snapshot, service: Service, found: Finding) -> Finding:
+def adjust_to_quorum_state_if_tasks_missing(snapshot: Snapshot, service: Service, found: Finding) -> Finding:
     """Adds the state of the service's quorum to the finding, if that is about missing tasks. Returns the finding."""
-    return add_quorum_state(snapshot, quorum_of(service.spec), found) if found.kind in _MISSING_TASK_KINDS else found
+    return (
+        adjust_finding_to_quorum_state(snapshot, quorum_of(service.spec), found)
+        if found.kind in _MISSING_TASK_KINDS
+        else found
+    )
 
 
 def _waits_for_data(member: QuorumMember) -> bool:
     return any(remedy_of(task) for task in filter(is_live, member.tasks))
 
 
-def _is_on_lost_node(snapshot: Snapshot, member: QuorumMember) -> bool:
+def _is_on_down_node(snapshot: Snapshot, member: QuorumMember) -> bool:
     """Whether the member's node is down.
 
     `_waits_for_data` alone would miss such a member if several nodes fail together, because its task has no replacement yet

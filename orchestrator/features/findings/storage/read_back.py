@@ -16,7 +16,7 @@ from orchestrator.core.volumes.backups.read_back import (
     verification_interval,
     verification_progress_of,
 )
-from orchestrator.core.volumes.backups.schedule import Subject, objects_with_backups
+from orchestrator.core.volumes.backups.schedule import Subject, objects_with_backup_target
 from orchestrator.features.findings.finding import Kind, finding
 from orchestrator.features.findings.storage.backups import LATE
 
@@ -25,7 +25,7 @@ def unreadable_backup_findings(snapshot: Snapshot, now: float) -> Iterator[Findi
     """Reports backups that the periodic verification found damaged, or could not read. `now` is the wall-clock time."""
     if is_on_standby(snapshot.cluster):
         return  # it makes no backups
-    for subject in objects_with_backups(snapshot):
+    for subject in objects_with_backup_target(snapshot):
         progress = verification_progress_of(subject)
         planned = seconds_of(progress.planned_at)
         is_late = now > planned + verification_interval(snapshot.cluster) + LATE  # a single failure is not enough

@@ -39,7 +39,7 @@ from orchestrator.core.volumes.primary_nodes import (
     complete_copies_of,
     default_copy_to_promote,
     is_primary_lost,
-    origin_of_constraints,
+    origin_of_unmet_constraints,
     services_using_volume,
     slightly_newer_copies_with_wrong_files,
     volume_report_of,
@@ -168,7 +168,7 @@ def _data_loss_warning(snapshot: Snapshot, volume: Volume, found: Sequence[Volum
     if not risks and not _has_lost_primary_node(snapshot, volume):
         return ""
     loss = "lose the writes that are missing from the copy or backup that you use"
-    if any(each.node is None for each in filter(_is_reachable_and_has_files, found)) and _stack_with_backup_sets(
+    if any(each.node is None for each in filter(_is_reachable_and_has_files, found)) and _stack_to_restore_as_a_whole(
         snapshot, volume
     ):
         loss += ", and a restore of the stack loses the later writes of all its volumes"
@@ -244,7 +244,7 @@ def _command_to_continue_from(
     snapshot: Snapshot, volume: Volume, chosen: VolumeContents, found: Sequence[VolumeContents]
 ) -> str:
     name, node = volume.spec.name, chosen.node
-    if node is None and (stack := _stack_with_backup_sets(snapshot, volume)):
+    if node is None and (stack := _stack_to_restore_as_a_whole(snapshot, volume)):
         return swarmctl("stack restore {}", stack)
     if node is None:
         return swarmctl("volume restore --at latest --restart --node NODE {}", name)
@@ -255,10 +255,10 @@ def _command_to_continue_from(
         "volume promote --node {} --own? {}", None if is_default else node_reference(snapshot, node), has_both, name
     )
     commands = " && ".join(filter(None, (commands_to_allow_node_for_volume(snapshot, volume, node), promote)))
-    return origin_of_constraints(snapshot, volume, node).lasting(commands)
+    return origin_of_unmet_constraints(snapshot, volume, node).lasting(commands)
 
 
-def _stack_with_backup_sets(snapshot: Snapshot, volume: Volume) -> str:
+def _stack_to_restore_as_a_whole(snapshot: Snapshot, volume: Volume) -> str:
     """The name of a lost volume's stack, if that stack's volumes are backed up together at one instant. Otherwise empty."""
     stack = volume.spec.labels.get(STACK_LABEL, "")
     in_sets = [

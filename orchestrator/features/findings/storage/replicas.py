@@ -30,7 +30,7 @@ def split_replica_findings(snapshot: Snapshot, service: Service) -> Iterator[Fin
         return
     nodes = [
         node
-        for node in _nodes_by_slot(snapshot, service)
+        for node in _running_task_nodes_in_slot_order(snapshot, service)
         if any(used.name in names for used in node.description.used_volumes)
     ]
     if len(nodes) > 1:
@@ -65,7 +65,7 @@ def _volumes_meant_to_be_shared(snapshot: Snapshot, service: Service) -> list[st
     return []
 
 
-def _nodes_by_slot(snapshot: Snapshot, service: Service) -> list[Node]:
+def _running_task_nodes_in_slot_order(snapshot: Snapshot, service: Service) -> list[Node]:
     """The nodes of the running tasks, in slot order. The first slot's node has had the volumes longest."""
     tasks = (task for task in snapshot.tasks.of_service(service.id) if is_live(task) and has_run(task))
     ids = dict.fromkeys(task.node_id for task in sorted(tasks, key=lambda task: task.slot) if not task.canary)

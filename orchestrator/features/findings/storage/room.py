@@ -15,17 +15,17 @@ from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.volumes import stored_volume_or_placeholder
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import nodes_reporting_volume
+from orchestrator.core.volumes.contents import trusted_nodes_reporting_volume
 from orchestrator.core.volumes.primary_nodes import complete_copies_of, services_using_volume
 from orchestrator.features.findings.finding import NOTE, finding
 
 
-def disk_space_finding(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> Finding | None:
+def insufficient_disk_space_finding(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> Finding | None:
     """Reports a volume whose backups or copies lack disk space.
 
     `spec` is the volume's current spec, or the new spec that a deployment is about to apply."""
     primary = snapshot.nodes.get(volume.home.node_id)
-    holders = [primary] if primary else list(nodes_reporting_volume(snapshot, spec.name))
+    holders = [primary] if primary else list(trusted_nodes_reporting_volume(snapshot, spec.name))
     if len(holders) != 1:
         return None
     (holder,), copied = holders, {copy.node.id for copy in complete_copies_of(snapshot, volume)}
@@ -51,7 +51,7 @@ def disk_space_finding(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> 
 def disk_space_warnings(snapshot: Snapshot, specs: Iterable[VolumeSpec]) -> Iterator[str]:
     """Yields the warnings for a deployment of these volumes, if their backups or copies would lack disk space."""
     for spec in specs:
-        if lack := disk_space_finding(snapshot, stored_volume_or_placeholder(snapshot, spec.name), spec):
+        if lack := insufficient_disk_space_finding(snapshot, stored_volume_or_placeholder(snapshot, spec.name), spec):
             yield f'volume "{spec.name}" {lack.problem}; {lack.advice}'
 
 

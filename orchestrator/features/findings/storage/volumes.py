@@ -30,14 +30,14 @@ from orchestrator.core.volumes.contents import (
     contents_conflict_on_node,
     contents_on_node,
     known_contents,
-    nodes_reporting_volume,
+    trusted_nodes_reporting_volume,
 )
 from orchestrator.core.volumes.copies import can_receive_volume, copy_node_awaited_until
 from orchestrator.core.volumes.failover import copy_for_failover
 from orchestrator.core.volumes.groups import is_superseded_on_node
 from orchestrator.core.volumes.leftovers import leftovers_of
 from orchestrator.core.volumes.members import quorum_writing_to
-from orchestrator.core.volumes.node_data import data_of_node
+from orchestrator.core.volumes.node_data import data_lost_with_node
 from orchestrator.core.volumes.primary_nodes import (
     CompleteCopy,
     best_reachable_copy,
@@ -47,7 +47,7 @@ from orchestrator.core.volumes.primary_nodes import (
     describe_lost_primary,
     is_missing_on_primary,
     is_primary_lost,
-    origin_of_constraints,
+    origin_of_unmet_constraints,
     services_using_volume,
     uncopied_sibling_volume,
     volume_report_of,
@@ -67,13 +67,13 @@ from orchestrator.features.findings.storage.comparisons import holds_files_repla
 from orchestrator.features.findings.storage.data import commands_to_return_to_snapshots
 from orchestrator.features.findings.storage.ignored import ignored_contents_findings
 from orchestrator.features.findings.storage.leftovers import leftover_findings
-from orchestrator.features.findings.storage.majorities import add_quorum_state
+from orchestrator.features.findings.storage.majorities import adjust_finding_to_quorum_state
 from orchestrator.features.findings.storage.remedies import (
     command_to_set_copies,
     runs_despite_newer_backup,
     volume_recovery_commands,
 )
-from orchestrator.features.findings.storage.room import disk_space_finding
+from orchestrator.features.findings.storage.room import insufficient_disk_space_finding
 
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
 FIRST_COPY_GRACE_PERIOD = 30.0  # seconds before the first copy from a new primary is expected
@@ -81,7 +81,7 @@ MENTIONED_FOR = 86400.0  # seconds for which the promotion of a copy is mentione
 SHORT_WAIT = 120.0  # seconds around the time of a failover in which the user need not do anything
 MAX_NAMED = 5  # volumes in one finding
 _CONFLICT: Kind = "contents-conflict"
-_NODES = f"{swarmctl('node ls')} shows which nodes are up"
+_ADVICE_TO_LIST_NODES = f"{swarmctl('node ls')} shows which nodes are up"
 
 
 def volume_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
@@ -107,12 +107,12 @@ def _findings_of_volume(snapshot: Snapshot, volume: types.Volume, now: float) ->
     if volume.home.next_node_id:
         yield _moving_volume_finding(snapshot, volume)
     if volume.spec.copies.count and (
-        found := _late_copies_finding(snapshot, volume, now) or _unusable_copies_finding(snapshot, volume)
+        found := _late_or_failed_copy_finding(snapshot, volume, now) or _unusable_copies_finding(snapshot, volume)
     ):
         yield found
     if slow := slow_copies_finding(snapshot, volume, volume.spec.copies):
         yield slow
-    if lack := disk_space_finding(snapshot, volume, volume.spec):
+    if lack := insufficient_disk_space_finding(snapshot, volume, volume.spec):
         yield lack
     is_restored = seconds_of(volume.rewind.at) > (since := seconds_of(volume.home.since))
     if volume.home.HasField("contents_at") and now - since < MENTIONED_FOR and not is_restored:
@@ -134,7 +134,11 @@ def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume, now: floa
         problem += "; its tasks keep running, but no new one can start"
         advice = f"if another swarm uses {volume.spec.backups.target}, turn its backups off. Then {advice}"
     found = finding("volume", name, _CONFLICT, problem, advice, severity=CRITICAL)
-    return found if primary is not None else add_quorum_state(snapshot, quorum_writing_to(snapshot, volume), found)
+    return (
+        found
+        if primary is not None
+        else adjust_finding_to_quorum_state(snapshot, quorum_writing_to(snapshot, volume), found)
+    )
 
 
 def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
@@ -179,7 +183,9 @@ def advice_to_wait_for_failover(snapshot: Snapshot, volumes: Sequence[types.Volu
 def advice_while_volumes_fail_over(snapshot: Snapshot, node_id: str, now: float, advice: str) -> str:
     """Puts "wait" before the advice for a node that is down, if all data that services need there fails over soon."""
     node = snapshot.nodes.get(node_id)
-    names = [each.name for each in data_of_node(snapshot, node) if each.must_leave and each.services] if node else []
+    names = (
+        [each.name for each in data_lost_with_node(snapshot, node) if each.must_leave and each.services] if node else []
+    )
     for volume in (stored_volume_or_placeholder(snapshot, name) for name in names):
         copy = copy_that_takes_over(snapshot, volume)
         if copy is None or not _describe_imminent_failover(copy, _expected_failover_time(snapshot, volume) - now):
@@ -208,7 +214,7 @@ def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
     severity = CRITICAL if copy is None else WARNING
     found = finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
     caused_by(() if gone else causes_if_down(primary), found, short_problem=short, needs_advice=not short)
-    return add_quorum_state(snapshot, quorum_writing_to(snapshot, volume), found)
+    return adjust_finding_to_quorum_state(snapshot, quorum_writing_to(snapshot, volume), found)
 
 
 def _describe_imminent_failover(copy: CompleteCopy, seconds_left: float) -> str:
@@ -242,7 +248,7 @@ def _moving_volume_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
     return caused_by(causes_if_down_or_full(snapshot.nodes.get(volume.home.next_node_id)), found)
 
 
-def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
+def _late_or_failed_copy_finding(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
     """The finding for a volume that has too few recent copies, or whose last copy failed. Otherwise None."""
     max_age = max(LATE, 5 * seconds_of(volume.spec.copies.every))
     wanted, copies = volume.spec.copies.count, complete_copies_of(snapshot, volume)
@@ -267,7 +273,11 @@ def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
         volume.spec.name,
         "copies-late",
         f"has {len(recent)} of {wanted} recent copies{newest}{reason}",
-        remedy if problem else "wait: a copy is being made, which takes long for a large volume" if is_busy else _NODES,
+        remedy
+        if problem
+        else "wait: a copy is being made, which takes long for a large volume"
+        if is_busy
+        else _ADVICE_TO_LIST_NODES,
         severity=WARNING if problem or age >= LATE else NOTE,
     )
     return caused_by(causes, found)
@@ -326,7 +336,7 @@ def _unusable_copies_finding(snapshot: Snapshot, volume: types.Volume) -> Findin
     if copy is None or not (allow := commands_to_allow_node_for_volume(snapshot, volume, copy.node)):
         return None
     problem = f"has its copy on {node_name(copy.node)}, but placement constraints keep its tasks off that node"
-    advice = f"to allow them: {origin_of_constraints(snapshot, volume, copy.node).lasting(allow)}"
+    advice = f"to allow them: {origin_of_unmet_constraints(snapshot, volume, copy.node).lasting(allow)}"
     return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
 
 
@@ -404,7 +414,9 @@ def files_on_other_nodes_findings(snapshot: Snapshot, name: str, node_id: str) -
                 snapshot, stored_volume_or_placeholder(snapshot, name)
             ):
                 is_older, what = True, "given up when the member was replaced"
-            shown.append(f"{node_name(node)} ({what}, {_describe_last_use(node, used)}{_format_size(used, ', {}')})")
+            shown.append(
+                f"{node_name(node)} ({what}, {_describe_last_use_or_down_node(node, used)}{_format_size(used, ', {}')})"
+            )
             if is_older:
                 older.append(node_reference(snapshot, node))
             else:
@@ -479,7 +491,7 @@ def _format_size(used: types.UsedVolume, form: str) -> str:
     return form.format(memory(used.size_bytes)) if used.size_bytes else ""
 
 
-def _describe_last_use(node: types.Node, used: types.UsedVolume) -> str:
+def _describe_last_use_or_down_node(node: types.Node, used: types.UsedVolume) -> str:
     if node.status.state == types.NODE_STATE_DOWN:
         return "down"  # it may have reported only when a task began, which can be months ago
     return f"last used {show_time(seconds_of(used.used_at), '')}"
@@ -489,7 +501,7 @@ def _volumes_on_other_nodes(
     snapshot: Snapshot, name: str, node_id: str
 ) -> Iterator[tuple[types.Node, types.UsedVolume]]:
     """The volumes of this name on other nodes."""
-    for node in nodes_reporting_volume(snapshot, name):
+    for node in trusted_nodes_reporting_volume(snapshot, name):
         if node.id != node_id:
             yield from ((node, used) for used in node.description.used_volumes if used.name == name)
 

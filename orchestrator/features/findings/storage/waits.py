@@ -51,8 +51,8 @@ from orchestrator.core.volumes.stranded import (
     SlotDataLocation,
     do_all_tasks_share_files,
     is_stranded,
+    nodes_of_stranded_slots_by_volume,
     slot_locations_of_service,
-    stranded_nodes_by_volume,
 )
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.storage.remedies import (
@@ -119,7 +119,7 @@ def advice_for_data_wait(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy:
                 f"to bring them together: {swarmctl('service move {} NODE', _service_move_argument(snapshot, task))}"
             )
         case Remedy.KIND_STAYED_BEHIND if node is not None and other is not None:
-            ways = _commands_to_bring_volume_to_node(snapshot, task, data.name, node, node_reference(snapshot, other))
+            ways = _options_to_get_volume_onto_node(snapshot, task, data.name, node, node_reference(snapshot, other))
             advice = f"{back}. Or continue elsewhere: {', or: '.join(ways)}"
         case Remedy.KIND_OLD_WRITER if node is not None:
             advice = (
@@ -150,7 +150,7 @@ def _slot_data_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: Slo
     service = snapshot.services.get(task.service_id) or Service()
     found = (each for each in directories_pinning_task(snapshot, task) if each.data.node_id == data.node_id)
     directories = [_directory_reference(snapshot, task, each) for each in found]
-    names = sorted(_slot_volumes_on_node(snapshot, task, spec, data))
+    names = sorted(_awaited_and_plain_volumes_on_node(snapshot, task, spec, data))
     return _SlotDataOnNode(
         names,
         _commands_to_start_empty(directories),
@@ -205,7 +205,7 @@ def _commands_to_remove_node(snapshot: Snapshot, node: Node) -> str:
     return f"{demote} && {remove}" if node.role == NODE_ROLE_MANAGER else remove
 
 
-def _slot_volumes_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> list[str]:
+def _awaited_and_plain_volumes_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> list[str]:
     """The names of the slot's volumes that are on the same node as `data`, and were never copied, backed up or moved.
 
     If `data` is a volume, the result always includes it."""
@@ -256,7 +256,7 @@ def _volume_promote_arguments(snapshot: Snapshot, task: Task, service: Service, 
     for each in slot_locations_of_service(snapshot, service, names) if service.id else ():
         if each.data.slot == task.slot:
             own.setdefault(each.data.name, each.data.node_id)
-    for name, node_ids in stranded_nodes_by_volume(snapshot, names).items():
+    for name, node_ids in nodes_of_stranded_slots_by_volume(snapshot, names).items():
         yield f"{task.service_name}.{task.slot}:{name}" if own.get(name) and node_ids - {own[name]} else name
 
 
@@ -264,7 +264,7 @@ def _has_stranded_data_on_other_node(snapshot: Snapshot, places: Sequence[SlotDa
     return any(each.data.node_id != node_id and is_stranded(snapshot, each) for each in places)
 
 
-def _commands_to_bring_volume_to_node(
+def _options_to_get_volume_onto_node(
     snapshot: Snapshot, task: Task, name: str, holder: Node, node: str
 ) -> Iterator[str]:
     """Yields the ways to get the volume `name` from `holder` to `node`, where the slot's other data is."""

@@ -75,7 +75,9 @@ def last_expression_result(
     return ExpressionResult(next((seconds_of(each.at) for each in told), None))
 
 
-def alert_findings(snapshot: Snapshot, readings: Mapping[ReadingKey, ExpressionResult]) -> Iterator[Finding]:
+def alert_and_expression_findings(
+    snapshot: Snapshot, readings: Mapping[ReadingKey, ExpressionResult]
+) -> Iterator[Finding]:
     is_monitored = has_monitoring(snapshot)
     for service in snapshot.services:
         for found in (

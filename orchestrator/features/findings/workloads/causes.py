@@ -56,13 +56,15 @@ def causes_of_missing_tasks(snapshot: Snapshot, service: types.Service, now: flo
     Only the first MAX_EXAMINED such slots are checked. `now` is the wall-clock time."""
     if (awaited := awaited_dependency(snapshot, service, now)) is not None:
         return causes_for_outage_of(awaited.spec.name)
-    slots = (tasks for _, tasks in snapshot.tasks.slots(service.id) if _lacks_healthy_task(snapshot, tasks))
+    slots = (
+        tasks for _, tasks in snapshot.tasks.slots(service.id) if _is_wanted_task_unhealthy_or_lost(snapshot, tasks)
+    )
     return causes_if_all_parts_explained(
         _causes_in_slot(snapshot, service, tasks, now) for tasks in islice(slots, MAX_EXAMINED)
     )
 
 
-def _lacks_healthy_task(snapshot: Snapshot, slot: Sequence[types.Task]) -> bool:
+def _is_wanted_task_unhealthy_or_lost(snapshot: Snapshot, slot: Sequence[types.Task]) -> bool:
     wanted = [task for task in slot if is_wanted(task) and not task.canary]
     if not wanted or wanted[-1].status.state == types.TASK_STATE_COMPLETE:
         return False
@@ -122,9 +124,7 @@ def _causes_of_unplaced_task(
             yield from causes
 
 
-def add_causes_from_dependencies(
-    snapshot: Snapshot, findings: Sequence[Finding], observed: Observed, now: float
-) -> None:
+def link_symptoms_to_outages(snapshot: Snapshot, findings: Sequence[Finding], observed: Observed, now: float) -> None:
     """Links failing requests and failing readiness checks to an outage of their service, or of a service that it needs.
 
     A problem that began well before the outage is not its effect. `now` is the wall-clock time."""
@@ -137,13 +137,13 @@ def add_causes_from_dependencies(
         is_outage = outage.type == "service" and outage.kind in _OUTAGES and outage.severity == CRITICAL
         if not (symptoms and is_outage) or (service := snapshot.services.by_name(outage.name)) is None:
             continue
-        affected = _service_and_its_clients(snapshot, service)
+        affected = _names_of_service_and_all_clients(snapshot, service)
         for each in symptoms:
             if each.name in affected and start_time_of(each) >= start_time_of(outage) - HOST_LOSS_DETECTION_TIME:
                 caused_by([FindingKey(type=outage.type, name=outage.name, kind=outage.kind)], each)
 
 
-def _service_and_its_clients(snapshot: Snapshot, service: types.Service) -> set[str]:
+def _names_of_service_and_all_clients(snapshot: Snapshot, service: types.Service) -> set[str]:
     """The names of the service, its clients, their clients, and so on.
 
     A client is a service that lists another in `depends_on`, or has the other's address in its settings."""

@@ -23,7 +23,7 @@ _REBUILD_ADVICE = "build or push the image again, and update its services"
 def image_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports each image that a service, a rollback or a build needs, but that too few nodes have. `now` is the wall-clock
     time."""
-    needed = (each for each in catalog.table(snapshot) if each.used or catalog.images_built_on(snapshot, each))
+    needed = (each for each in catalog.table(snapshot) if each.used or catalog.used_images_built_on(snapshot, each))
     for image in sorted(needed, key=lambda each: each.id):
         for variant in image.variants:
             yield from _too_few_image_holders_findings(snapshot, image, variant, now)
@@ -35,10 +35,12 @@ def _describe_what_needs_image(snapshot: Snapshot, image: Image, running: list[s
     `running` has the names of the services that use the image now. The result is empty if nothing needs the image."""
     if running:
         return f"services {some_of(running)} need" if len(running) > 1 else f"service {running[0]} needs"
-    if services := catalog.services_of(snapshot, image):
+    if services := catalog.services_with_revision_using(snapshot, image):
         return f"a rollback of {some_of([each.spec.name for each in services])} needs"
-    derived = catalog.images_built_on(snapshot, image)
-    names = sorted({service.spec.name for each in derived for service in catalog.services_of(snapshot, each)})
+    derived = catalog.used_images_built_on(snapshot, image)
+    names = sorted(
+        {service.spec.name for each in derived for service in catalog.services_with_revision_using(snapshot, each)}
+    )
     return f"the next build of {some_of(names)} needs" if names else ""
 
 
@@ -56,7 +58,7 @@ def _too_few_image_holders_findings(
         return
     running = [
         each.spec.name
-        for each in catalog.services_of(snapshot, image)
+        for each in catalog.services_with_revision_using(snapshot, image)
         if catalog.service_uses_image(snapshot, each, image)
     ]
     if not (need := _describe_what_needs_image(snapshot, image, running)):

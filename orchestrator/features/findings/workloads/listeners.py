@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.proxy_pb2 import RoutedService
 
-from orchestrator.core.queries.task_networks import is_ingress
+from orchestrator.core.queries.task_networks import is_ingress_port
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
 from orchestrator.features.findings.finding import CRITICAL, WARNING, finding
@@ -85,7 +85,7 @@ def _closed_route_ports(
 def _closed_published_ports(
     service: types.Service, task: types.Task, report: types.ClosedTask
 ) -> Iterator[tuple[int, str]]:
-    ports = [*filter(is_ingress, service.published_ports), *task.host_ports]
+    ports = [*filter(is_ingress_port, service.published_ports), *task.host_ports]
     published = {port.target_port: port.published_port for port in ports}
     for target in closed_targets(report.listeners, tcp_targets(ports)):
         yield target, f"--publish {published[target]}:{target}"

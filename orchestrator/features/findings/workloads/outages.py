@@ -15,7 +15,7 @@ from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.queries.servers import has_domain_or_published_port, is_server
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.states import has_run, is_live, is_unready, is_wanted
+from orchestrator.core.store.states import has_lost_readiness, has_run, is_live, is_wanted
 from orchestrator.features.findings.causes import caused_by, causes_if_down
 from orchestrator.features.findings.finding import CRITICAL, NOTE, finding
 
@@ -49,7 +49,7 @@ def why_service_is_down(
     return stall_reason(snapshot, service, now) or state
 
 
-def never_restarted_task_findings(
+def exited_or_no_node_findings(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: ServiceTaskCounts
 ) -> Iterator[Finding]:
     """Reports a service that lacks tasks which the managers will not start.
@@ -106,6 +106,6 @@ def unready_task(
             continue
         is_restart = service.update_status.state not in IN_PROGRESS and not task.opens_slot and any(map(has_run, tasks))
         is_late = now - seconds_of(task.status.recorded_at) > grace_period
-        if is_unready(task) or (task.status.state == types.TASK_STATE_STARTING and is_restart and is_late):
+        if has_lost_readiness(task) or (task.status.state == types.TASK_STATE_STARTING and is_restart and is_late):
             found.append(task)
     return min(found, key=lambda task: (task.slot, task.node_id), default=None)

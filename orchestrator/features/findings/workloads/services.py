@@ -21,7 +21,7 @@ from orchestrator.core.controllers.drains import drained_tasks_with_stuck_succes
 from orchestrator.core.controllers.modes.global_mode import nodes_keeping_old_tasks
 from orchestrator.core.controllers.progress import ServiceTaskCounts, TaskCounter
 from orchestrator.core.controllers.runs import is_last_run_skipped
-from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason
+from orchestrator.core.controllers.stall_reason import is_superseded_job_task, stall_reason
 from orchestrator.core.images.catalog import default_registry
 from orchestrator.core.queries.advice import origin_of_settings
 from orchestrator.core.queries.quorums import forms_quorum
@@ -31,7 +31,7 @@ from orchestrator.core.services.crashes import (
     crash_loop_began_at,
     crashes_after_long_runs,
     find_crash_loop,
-    has_task_without_recent_exits,
+    has_running_slot_without_recent_exits,
     newest_failed_task,
 )
 from orchestrator.core.services.dependency_outages import Outage, outage_behind_crash_loop
@@ -45,7 +45,7 @@ from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.causes import caused_by
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
 from orchestrator.features.findings.stacks.releases import advice_for_paused_update, crashing_release_finding
-from orchestrator.features.findings.storage.majorities import add_quorum_state_if_tasks_missing
+from orchestrator.features.findings.storage.majorities import adjust_to_quorum_state_if_tasks_missing
 from orchestrator.features.findings.storage.replicas import split_replica_findings
 from orchestrator.features.findings.storage.volumes import (
     advice_to_wait_for_failover,
@@ -55,7 +55,7 @@ from orchestrator.features.findings.storage.volumes import (
 from orchestrator.features.findings.storage.waits import advice_for_waiting_task
 from orchestrator.features.findings.workloads.causes import causes_for_outage_of, causes_of_missing_tasks
 from orchestrator.features.findings.workloads.outages import (
-    never_restarted_task_findings,
+    exited_or_no_node_findings,
     start_timeout,
     unready_task,
     why_service_is_down,
@@ -72,7 +72,7 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
         if not service.removing and not service.spec.task.HasField("one_off"):
             with faults.guard(STEP, kinds.SERVICE, service.id):
                 yield from (
-                    add_quorum_state_if_tasks_missing(snapshot, service, each)
+                    adjust_to_quorum_state_if_tasks_missing(snapshot, service, each)
                     for each in _task_findings(snapshot, counts, service, now)
                 )
                 yield from split_replica_findings(snapshot, service)
@@ -108,9 +108,9 @@ def _task_findings(snapshot: Snapshot, counts: TaskCounter, service: types.Servi
         lack = _lacks_tasks_finding(snapshot, service, tasks, found, reason)
         yield caused_by(causes_of_missing_tasks(snapshot, service, now), lack)
     else:
-        for each in _slow_start_findings(snapshot, service, tasks, found, now):
+        for each in _stalled_down_or_starting_findings(snapshot, service, tasks, found, now):
             yield caused_by(causes_of_missing_tasks(snapshot, service, now), each, needs_advice=not each.note)
-    yield from never_restarted_task_findings(snapshot, service, tasks, found)
+    yield from exited_or_no_node_findings(snapshot, service, tasks, found)
     yield from _blocked_update_or_drain_findings(snapshot, service, found, now, is_drain_held=bool(held))
     yield from _recent_event_findings(snapshot, service, tasks, now)
 
@@ -157,7 +157,10 @@ def _crashing_finding(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: ServiceTaskCounts, now: float
 ) -> Finding | None:
     """The finding for a service whose tasks keep failing. None for other services."""
-    current, running = [task for task in tasks if not is_of_earlier_run(service, task)], _describe_running_count(found)
+    current, running = (
+        [task for task in tasks if not is_superseded_job_task(service, task)],
+        _describe_running_count(found),
+    )
     if 0 < found.desired <= found.healthy:
         running += " after a restart"
     if release := release_marked_as_crashing(snapshot, service):
@@ -188,13 +191,13 @@ def _severity_of_crashes(
     service: types.Service, tasks: Sequence[types.Task], found: ServiceTaskCounts, now: float
 ) -> str:
     """Crashes are critical if no task runs steadily, even while one runs between two crashes."""
-    is_down = not is_job(service.spec) and not service.stopped and not has_task_without_recent_exits(tasks, now)
+    is_down = not is_job(service.spec) and not service.stopped and not has_running_slot_without_recent_exits(tasks, now)
     return CRITICAL if is_down else _severity_of_missing_tasks(service, found)
 
 
 def _failed_job_run_finding(counts: TaskCounter, service: types.Service) -> Finding | None:
     """The finding for a job whose last run has failed. None for other services."""
-    if (run := _last_ended_run(service)) is None or not run.failed:
+    if (run := _last_ended_unreplaced_run(service)) is None or not run.failed:
         return None
     name, reason = service.spec.name, "it exceeded the job's timeout" if run.timed_out else counts.problem(service)
     problem, advice = (
@@ -232,12 +235,12 @@ def _blocked_update_or_drain_findings(
         yield finding("service", service.spec.name, "held", f"waits: {hold.reason}", hold.advice)
 
 
-def _slow_start_findings(
+def _stalled_down_or_starting_findings(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: ServiceTaskCounts, now: float
 ) -> Iterator[Finding]:
     """Yields at most one finding for a service whose tasks have not failed: it is stalled, down, not ready or starting."""
     name, missing, unplaced = service.spec.name, _lacks_tasks(found), _unplaced_tasks(tasks)
-    reason = stall_reason(snapshot, service, now) if missing or _is_updating(service) else ""
+    reason = stall_reason(snapshot, service, now) if missing or _is_updating_or_rolling_back(service) else ""
     lacks_node = bool(unplaced or (reason and nodes_keeping_old_tasks(snapshot, service)))
     advice = swarmctl("service explain {}", name) if lacks_node else swarmctl("service ps {}", name)
     starting = (task for task in tasks if task.status.state == types.TASK_STATE_STARTING and is_live(task))
@@ -246,7 +249,7 @@ def _slow_start_findings(
         advice = f"{logs}; if it is not converting its data, {advice_for_paused_update(snapshot, service, now)}"
     since = _earliest_creation_time(unplaced)
     if reason and (lacks_node or _has_stalled_task(service, tasks, now)):
-        verb = "cannot continue its update" if _is_updating(service) else "does not start"
+        verb = "cannot continue its update" if _is_updating_or_rolling_back(service) else "does not start"
         problem = f"{verb} ({_describe_running_count(found)}): {reason}"
         yield finding(
             "service",
@@ -454,12 +457,12 @@ def _describe_running_count(counts: ServiceTaskCounts) -> str:
     return f"{counts.running} of {counts.desired} running{ready}"
 
 
-def _last_ended_run(service: types.Service) -> types.JobRun | None:
+def _last_ended_unreplaced_run(service: types.Service) -> types.JobRun | None:
     """The job's last finished run, ignoring runs that another run replaced. None if there is none."""
     return next((run for run in reversed(service.runs) if run.HasField("ended_at") and not run.replaced), None)
 
 
-def _is_updating(service: types.Service) -> bool:
+def _is_updating_or_rolling_back(service: types.Service) -> bool:
     return service.update_status.state in IN_PROGRESS
 
 

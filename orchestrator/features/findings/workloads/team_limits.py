@@ -29,7 +29,7 @@ type Reports = list[tuple[types.Node, types.LimitReport]]
 def team_limit_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if not snapshot.teams:
         return
-    yield from _no_limits_findings(snapshot.cluster)
+    yield from _no_default_team_limits_findings(snapshot.cluster)
     reports: dict[str, Reports] = defaultdict(list)
     for node in snapshot.nodes:
         if node.status.state != types.NODE_STATE_DOWN:
@@ -55,7 +55,7 @@ def _reports_from_service_nodes(snapshot: Snapshot, service: types.Service, repo
     return [(node, report) for node, report in reports if node.id in node_ids]
 
 
-def _no_limits_findings(cluster: types.Cluster | None) -> Iterator[Finding]:
+def _no_default_team_limits_findings(cluster: types.Cluster | None) -> Iterator[Finding]:
     if cluster and not cluster.spec.HasField("team_limits"):
         yield finding(
             "swarm",

@@ -17,7 +17,7 @@ from orchestrator.features.findings.finding import finding
 def trust_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if not trust.has_trust_rules(snapshot):
         return
-    for kind, name, uses in sorted(trust.running_images(snapshot)):
+    for kind, name, uses in sorted(trust.images_by_service_and_plugin(snapshot)):
         for use, rule, known in islice(trust.find_trust_violations(snapshot, uses), 1):
             problem, advice = problem_of(known)
             problem = f'violates the trust rule "{rule.name}": its image {use.image} {problem}'

@@ -40,7 +40,7 @@ def order_certificate(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Iss
     Raises DomainProblem."""
     key = ec.generate_private_key(ec.SECP256R1())
     with _acme_client(job, by_dns=by_dns) as client, contextlib.ExitStack() as records:
-        _log_in(client, job.spec.email)
+        _register_or_log_in(client, job.spec.email)
         placed = client.new_order(crypto_util.make_csr(key_pem(key), [domain]))
         wanted = challenges.DNS01 if by_dns else challenges.HTTP01
         for authorization in placed.authorizations:
@@ -76,7 +76,7 @@ def suggested_renewal_times(job: AcmeJob, domains: Iterable[str]) -> dict[str, f
     return suggested
 
 
-def _log_in(client: ClientV2, email: str) -> None:
+def _register_or_log_in(client: ClientV2, email: str) -> None:
     """Registers the ACME account, or logs in to the existing one.
 
     The key identifies the account, so the swarm stores nothing else of it."""

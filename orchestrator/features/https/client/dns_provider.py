@@ -180,7 +180,7 @@ def publish_txt_record(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
             records.delete_record(rtype="TXT", name=name, content=value)
 
 
-def update_addresses(job: AcmeJob, name: str) -> None:
+def update_address_records(job: AcmeJob, name: str) -> None:
     """Adds the addresses of healthy proxies to the name's DNS records, and then removes the unwanted addresses.
 
     Those are the addresses of failed proxies and of the swarm's other nodes. It makes all changes that it can, and then
@@ -281,6 +281,6 @@ def _wait_for_propagation(job: AcmeJob, name: str, value: str) -> None:
     deadline = time.monotonic() + PROPAGATION_TIMEOUT
     while time.monotonic() < deadline:
         with contextlib.suppress(DNSException):
-            if all(f'"{value}"' in answer for answer in lookups.uncached_answers(job, name, "TXT")):
+            if all(f'"{value}"' in answer for answer in lookups.answers_from_each_name_server(job, name, "TXT")):
                 return
         time.sleep(2)

@@ -23,7 +23,7 @@ def run_acme_job(job: AcmeJob) -> dict[str, AcmeResult]:
     if job.HasField("records"):
         return {name: _update_address_records(job, name) for name in job.records.names}
     if job.order:
-        return {domain: _order_certificate_and_get_result(job, domain) for domain in job.chains}
+        return {domain: _order_certificate_or_report_problem(job, domain) for domain in job.chains}
     with ThreadPoolExecutor(THREADS) as pool:
         results = dict(zip(job.chains, pool.map(partial(_check_domain, job), job.chains), strict=True))
     passed = [domain for domain, result in results.items() if not result.HasField("problem")]
@@ -34,7 +34,7 @@ def run_acme_job(job: AcmeJob) -> dict[str, AcmeResult]:
 
 def _update_address_records(job: AcmeJob, name: str) -> AcmeResult:
     try:
-        dns_provider.update_addresses(job, name)
+        dns_provider.update_address_records(job, name)
     except DomainProblem as problem:
         return problem.result
     return AcmeResult()
@@ -46,13 +46,13 @@ def _check_domain(job: AcmeJob, domain: str) -> AcmeResult:
         if domain.startswith(WILDCARD):
             dns_provider.check_settings(job, domain)
         elif not job.spec.skip_check:
-            result.unchecked_address = _check_http_or_dns(job, domain)
+            result.unchecked_address = _check_http_or_dns_challenge(job, domain)
     except DomainProblem as problem:
         result.problem.CopyFrom(problem.result.problem)
     return result
 
 
-def _check_http_or_dns(job: AcmeJob, domain: str) -> str:
+def _check_http_or_dns_challenge(job: AcmeJob, domain: str) -> str:
     """Checks that the domain can pass HTTP-01, or else DNS-01. Raises DomainProblem if it can pass neither.
 
     It also raises, without trying DNS-01, if some of the domain's addresses reach a proxy and others do not answer. Returns
@@ -66,7 +66,7 @@ def _check_http_or_dns(job: AcmeJob, domain: str) -> str:
         return ""
 
 
-def _order_certificate_and_get_result(job: AcmeJob, domain: str) -> AcmeResult:
+def _order_certificate_or_report_problem(job: AcmeJob, domain: str) -> AcmeResult:
     try:
         return AcmeResult(issued=_order_certificate(job, domain))
     except DomainProblem as problem:

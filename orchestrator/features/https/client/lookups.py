@@ -37,10 +37,10 @@ def ask_name_servers(job: AcmeJob, name: str, type_: str) -> list[str]:
     """Returns the name's records from the first of its zone's name servers that responds, without following CNAMEs.
 
     If no name server responds, returns the resolver's answer."""
-    return next(uncached_answers(job, name, type_))
+    return next(answers_from_each_name_server(job, name, type_))
 
 
-def uncached_answers(job: AcmeJob, name: str, type_: str) -> Iterator[list[str]]:
+def answers_from_each_name_server(job: AcmeJob, name: str, type_: str) -> Iterator[list[str]]:
     """Yields the name's records from each of its zone's name servers that responds, without following CNAMEs.
 
     If no name server responds, yields the resolver's answer."""

@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from agent.proxy.snapshot import ProxySnapshot
 from orchestrator.cli import main
-from orchestrator.core.dispatcher.assignments.proxies import proxied_service
+from orchestrator.core.dispatcher.assignments.proxies import build_routed_service_message
 from orchestrator.core.store import kinds
 from tests.support.cli.routed_services import Swarm, reaper, swarm
 from tests.support.https.proxy_node import USERS, Node, certificate
@@ -76,7 +76,7 @@ class History:
         services = state.services.routed()
         return ProxySnapshot(
             ProxySettings(spec={"trusted": ["127.0.0.1"]}),
-            tuple(proxied_service(state, each) for each in services),
+            tuple(build_routed_service_message(state, each) for each in services),
             tuple(
                 Endpoint(
                     service_id=each.id, task_id="one", address="127.0.0.1", serving=True, revision_id=each.revision_id

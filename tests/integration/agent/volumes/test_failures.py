@@ -95,7 +95,7 @@ def test_a_version_advances_durably_on_a_full_disk(small: Path, monkeypatch: pyt
     history.ensure_version("data")
     fill(small)
     monkeypatch.setattr(os, "fsync", lambda file: synced.append(Path(files.descriptor_path(file)).read_bytes()))
-    label = history.version_for_copy("data", in_use=True)
+    label = history.prepare_version_for_copy("data", in_use=True)
     assert history.read("data").version.branches[-1].position > label.version.branches[-1].position
     assert synced == [history.read("data").SerializeToString()]
     with pytest.raises(OSError, match="No space left"):

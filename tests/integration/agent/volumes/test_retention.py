@@ -9,7 +9,7 @@ from swarm.basics.clock import timestamp
 from swarm.basics.errors import NotFound
 
 from agent.host.layout import Directories
-from agent.volumes.replication.earlier_copies import earlier_copy
+from agent.volumes.replication.earlier_copies import open_copy_at_or_before
 from agent.volumes.retention import KEPT_FOR, MAX_BEFORE_SHRINKING, EarlierCopy, copies_to_keep
 from agent.volumes.store import VolumeStore
 from tests.support.volumes.copying import NOW, Copying, copying
@@ -73,7 +73,7 @@ async def test_a_user_reads_the_newest_copy_up_to_a_time(copying: Copying, tmp_p
         copying.write("note", day)
         await copying.send(at=NOW + at)
     with pytest.raises(NotFound, match="no longer has a copy of the volume data from 1970"):
-        await earlier_copy(store, "data", timestamp(NOW - 1)).__aenter__()
-    async with earlier_copy(store, "data", timestamp(NOW + 9)) as files:
+        await open_copy_at_or_before(store, "data", timestamp(NOW - 1)).__aenter__()
+    async with open_copy_at_or_before(store, "data", timestamp(NOW + 9)) as files:
         await copying.copies.remove("data")
         assert (files / "note").read_text() == "monday"

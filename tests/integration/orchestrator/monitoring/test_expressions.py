@@ -20,7 +20,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.core.controllers.scaling import Load, recommend_replicas
 from orchestrator.core.queries.expressions import promql_scope_of
-from orchestrator.features.findings.workloads.alerts import GRACE_PERIOD, alert_findings
+from orchestrator.features.findings.workloads.alerts import GRACE_PERIOD, alert_and_expression_findings
 from orchestrator.prometheus.expression_watch import ExpressionWatch
 from tests.support.clock import ManualClock
 from tests.support.monitoring.clusters import state
@@ -114,7 +114,7 @@ class Manager:
             self.watch.clock = ManualClock(self.begin + at)
             await self.watch.look_at_stack(SHOP, [self.service])
             await self.watch.look_at_latency([self.service])
-        return list(alert_findings(self.snapshot, self.watch.readings))
+        return list(alert_and_expression_findings(self.snapshot, self.watch.readings))
 
 
 def stuck(expression: str = "last_over_time(jobs[20s]) > 50") -> list[types.Alert]:

@@ -10,7 +10,7 @@ from swarm.monitoring import table
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.core.volumes.waits import status_for_slot_data
+from orchestrator.core.volumes.waits import status_for_unreachable_slot_data
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.monitoring.panels.definitions import UPDATES
 from orchestrator.monitoring.settings import DASHBOARDS, RULES
@@ -35,7 +35,7 @@ async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path, pr
     db.spec.mode.replicated.replicas = 1
     waiting = task("t1", "", BACK, state=types.TASK_STATE_PENDING)
     waiting.service_id = db.id
-    reason = status_for_slot_data(Snapshot(), types.SlotData(name="rows", hostname="w1"), "is not ready")
+    reason = status_for_unreachable_slot_data(Snapshot(), types.SlotData(name="rows", hostname="w1"), "is not ready")
     waiting.status.MergeFrom(types.TaskStatus(message=reason.message, cause=reason.cause, remedy=reason.remedy))
     await world.commit(Create(db), Create(waiting))
     snapshot = world.store.snapshot()

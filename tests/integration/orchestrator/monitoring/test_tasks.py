@@ -21,7 +21,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.monitoring_pb2_grpc import add_NodeUsageServicer_to_server
 
 from agent.services.usage import NodeUsageService
-from orchestrator.core.identity.monitoring import changes_setting_monitoring, token_for_task_metrics
+from orchestrator.core.identity.monitoring import changes_to_turn_monitoring_on_or_off, token_for_task_metrics
 from orchestrator.core.queries.scraping import PORT_LABEL, TARGET_LABELS
 from orchestrator.core.store import Create
 from orchestrator.features.findings.workloads.scrapes import GRACE_PERIOD, scrape_findings
@@ -67,7 +67,7 @@ class Swarm:
 async def swarm(tmp_path: Path) -> AsyncIterator[Swarm]:
     world = World()
     await world.commit(
-        *changes_setting_monitoring(await world.initialize(0), enabled=True, now=1e9 + 7e8), Create(node(1))
+        *changes_to_turn_monitoring_on_or_off(await world.initialize(0), enabled=True, now=1e9 + 7e8), Create(node(1))
     )
     for name, ports in PORTS.items():
         labelled, running = service(name), task(name, "n1")

@@ -20,7 +20,7 @@ from orchestrator.features.delivery.clones.keeping import CloneAgentCalls, Clone
 from orchestrator.features.delivery.releases.runner import ReleaseRunner
 from orchestrator.features.delivery.requests.approval import conclude_rehearsal
 from orchestrator.features.delivery.requests.keeping import keep_request_stages_current
-from orchestrator.features.delivery.sources.budget import Workspaces
+from orchestrator.features.delivery.sources.budget import WorkspaceCache
 from orchestrator.features.delivery.sources.follower import SourceFollower
 from orchestrator.features.delivery.sources.workers import SourceProcesses
 from orchestrator.manager.alert_judge import AlertJudge
@@ -119,7 +119,7 @@ class Leader:
             if self.find_prometheus is not None:
                 loops.append(AlertJudge(world.store, self, self.find_prometheus, world.clock).run())
             if self.workers is not None:
-                workspaces = Workspaces(world.store, Path(gettempdir()))
+                workspaces = WorkspaceCache(world.store, Path(gettempdir()))
                 follower = SourceFollower(world.store, self, world.clock, world.new_id, self.workers, workspaces)
                 loops += [workspaces.run(), self._follow(follower)]
             self.tasks, self.is_replaced = [self.loop.create_task(each) for each in loops], False

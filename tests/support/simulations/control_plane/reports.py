@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.runtime.observation import KILLED
 from agent.tasks.closed_ports import ExpectedPorts
-from agent.tasks.data import data_outcome, has_ended_early
+from agent.tasks.data import decide_data_outcome, has_ended_early
 from agent.tasks.events import Exited, Report
 from agent.tasks.machine import exit_report
 from agent.tasks.ports import AwaitedPorts
@@ -40,7 +40,7 @@ def reported_outcome(
     """What the agent reports about the data of a new version that has started and ended."""
     if not compares_files(final):
         return types.DATA_OUTCOME_CHANGED
-    return data_outcome(task, final, may_differ=has_changed, is_undoable=is_undoable)
+    return decide_data_outcome(task, final, may_differ=has_changed, is_undoable=is_undoable)
 
 
 class PortWait(Enum):

@@ -391,19 +391,19 @@ class Resolver:
 
     async def set_networks(self, networks) -> None:
         self.networks = networks
-        await self._send()
+        await self._queue_or_abandon_stream()
 
     async def set_bridge_networks(self, networks) -> None:
         self.bridge_networks = networks
-        await self._send()
+        await self._queue_or_abandon_stream()
 
     async def set_container(self, container_id, container) -> None:
         self.containers[container_id] = container
         if container is None:
             del self.containers[container_id]
-        await self._send()
+        await self._queue_or_abandon_stream()
 
-    async def _send(self) -> None:
+    async def _queue_or_abandon_stream(self) -> None:
         await self._kernel.pause()
         if self._kernel.fails():
             raise Unavailable("the resolver does not answer")

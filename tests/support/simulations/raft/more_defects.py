@@ -15,7 +15,7 @@ from orchestrator.core.raft.core import Core
 from orchestrator.core.raft.elections import Elections
 from orchestrator.core.raft.engine import MemberNode
 from orchestrator.core.raft.journal import Journal
-from orchestrator.core.raft.proposals import overwritten_error
+from orchestrator.core.raft.proposals import entry_overwritten_error
 from orchestrator.core.raft.replication import PeerProgress, Replication
 from orchestrator.core.raft.snapshots import SnapshotFileWriter
 
@@ -31,7 +31,7 @@ def applied_after_the_callbacks() -> Iterator[None]:
             assert entry is not None
             outcome = self._apply_entry(entry[0], index)
             for term, proposal in self.waiting_proposals().pop(index, ()):
-                proposal.end(outcome if term == entry[2] else overwritten_error())
+                proposal.end(outcome if term == entry[2] else entry_overwritten_error())
             self.set_applied_index(index)
         self._expire_proposals()
         return False

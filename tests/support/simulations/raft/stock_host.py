@@ -22,7 +22,7 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import Committed, Member
 from orchestrator.core.raft import membership
-from orchestrator.core.raft.engine import MemberNode, RaftRole, prepare_library, use_library_clock
+from orchestrator.core.raft.engine import MemberNode, RaftRole, use_library_clock, verify_and_patch_library
 from orchestrator.core.raft.proposals import Proposal
 from tests.support.simulations.raft.hosts import COMPACTION, TIMINGS, Host
 from tests.support.simulations.raft.network import BOMB, Bytes, VirtualLinks
@@ -276,7 +276,7 @@ class StockHost(Host):
     @contextmanager
     def surroundings() -> Iterator[None]:
         """Files and random numbers of the simulation, for the library."""
-        prepare_library()
+        verify_and_patch_library()
         with (
             mock.patch.multiple(pysyncobj.journal, os=_files.os, shutil=_files.shutil, mmap=_files.mmap),
             mock.patch.object(pysyncobj.journal, "open", _files.open, create=True),

@@ -17,7 +17,7 @@ from agent.volumes.copies import VolumeMetadata, copy_target_ids
 from agent.volumes.history import VersionHistory
 from agent.volumes.leases import needs_lease
 from agent.volumes.replication.generations import is_replaced_by, metadata_when_put_into_use, must_save_copy
-from agent.volumes.replication.reporting import sort_for_truncation
+from agent.volumes.replication.reporting import mark_left_behind_and_sort_volumes
 
 Files = frozenset[int]
 
@@ -110,7 +110,7 @@ class Host:
         self.history.advance_before_writes(name)
 
     def label(self, volume: Volume, *, in_use: bool) -> VolumeMetadata:
-        label = self.history.version_for_copy(volume.spec.name, in_use=in_use)
+        label = self.history.prepare_version_for_copy(volume.spec.name, in_use=in_use)
         label.generation = volume.home.generation
         return label
 
@@ -160,7 +160,7 @@ class Host:
                 held[name].leased = volume.home.node_id == node_id and needs_lease(volume)
                 held[name].compared_with = self.compared_with.get(name, "")
         description.volumes.extend(held.values())
-        sort_for_truncation(description, declared)
+        mark_left_behind_and_sort_volumes(description, declared)
         if is_cut(description):
             description.ClearField("problems")
         description.CopyFrom(fit_description(description))

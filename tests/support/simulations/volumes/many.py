@@ -96,13 +96,13 @@ class ManyVolumes(VolumeWorld):
 
     def _provide(self, agent, task) -> None:
         spec = self.snapshot.revisions[task.revision_id].spec.task
-        self._mount(agent, task, sorted(mounted_volume_names_of_slot(spec, task.service_name, task.slot)))
+        self._mount_if_needed(agent, task, sorted(mounted_volume_names_of_slot(spec, task.service_name, task.slot)))
         for name in self.mounted(task.id):
             lacking = self.written[task.service_name, task.slot, name] - self.files(agent.node_id, name)
             assert not lacking, f"{task.service_name}.{task.slot} starts on {agent.node_id} without its {name}"
         self.start_count += 1
 
-    def _mount(self, agent, task, names: list[str]) -> None:
+    def _mount_if_needed(self, agent, task, names: list[str]) -> None:
         """Raises FailedPrecondition."""
         host = self.hosts[agent.node_id]
         for volume in self.assigned(agent.node_id):

@@ -39,7 +39,7 @@ from orchestrator.core.dispatcher.leader.nodes import NodeReady, PendingNodeChan
 from orchestrator.core.store import Create, Store, Update, copy_of, kinds
 from orchestrator.core.store.changes import to_action
 from orchestrator.core.volumes.backups.schedule import why_backup_cannot_start
-from orchestrator.core.volumes.contents import has_unknown_backups
+from orchestrator.core.volumes.contents import needs_backup_repository_scan
 from orchestrator.core.volumes.leftovers import nodes_with_removable_leftovers
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.workloads.services import service_findings
@@ -318,7 +318,7 @@ class VolumeWorld(World):
         for task_id, node_id in sorted(self.containers().items()):
             self.write(task_id, node_id)
         for volume in self.declared():
-            if has_unknown_backups(self.snapshot, volume):
+            if needs_backup_repository_scan(self.snapshot, volume):
                 self._note_latest(copy_of(volume))
         for volume in self.declared():
             if volume.home.node_id in self.up() and self.hosts[volume.home.node_id].is_primary(volume):

@@ -55,7 +55,7 @@ class Node:
         return [each for each in status.anonymous_volumes if each.name]
 
     def volumes(self) -> list[str]:
-        return [each.name for each in self.host.volumes.data_volumes()]
+        return [each.name for each in self.host.volumes.named_data_volumes()]
 
 
 @pytest.fixture

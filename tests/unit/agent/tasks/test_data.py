@@ -232,7 +232,7 @@ async def test_two_snapshots_stay_and_those_that_a_user_wrote_to(agents: Agents,
     for number in range(4):
         rows.write_text(str(number))
         name = superseded_volume("data", number)
-        await upgrades.take_snapshots(agents.host.volumes, {"data": name}, nullcontext, agents.host.clock)
+        await upgrades.take_database_snapshots(agents.host.volumes, {"data": name}, nullcontext, agents.host.clock)
         if not number:
             (agents.host.volumes.path(name) / "rows").write_text("used")
     assert contents(rows) == ["3", "used", "2", "3"]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.tasks.project_files import find_written_file
+from agent.tasks.project_files import find_written_data_file
 
 
 @pytest.mark.parametrize(
@@ -21,6 +21,6 @@ from agent.tasks.project_files import find_written_file
 def test_only_data_below_the_path_counts(tmp_path: Path, name: str, counts: bool) -> None:
     (file := tmp_path / "upper" / name).parent.mkdir(parents=True)
     file.write_text("text")
-    assert find_written_file(tmp_path / "merged", "/code", 10) == f"/{name}" * counts
+    assert find_written_data_file(tmp_path / "merged", "/code", 10) == f"/{name}" * counts
     os.utime(file, (1, 1))  # as after a change of its owner
-    assert not find_written_file(tmp_path / "merged", "/code", 10)
+    assert not find_written_data_file(tmp_path / "merged", "/code", 10)

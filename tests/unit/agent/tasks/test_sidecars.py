@@ -9,7 +9,7 @@ import pytest
 from swarm.basics.errors import NotFound
 
 from agent.host.layout import ContainerOwner, Directories
-from agent.tasks.sidecars import POLL, TIMEOUT, Partner, least_used_partner, wait_for_partner
+from agent.tasks.sidecars import POLL, TIMEOUT, Partner, least_used_partner, wait_for_and_record_partner
 
 
 def test_a_sidecar_waits_for_a_starting_replica_instead_of_sharing_another(tmp_path: Path) -> None:
@@ -28,6 +28,8 @@ def test_a_sidecar_waits_for_a_starting_replica_instead_of_sharing_another(tmp_p
 async def test_the_timeout_applies_only_while_no_partner_is_starting(tmp_path: Path) -> None:
     backends: Any = SimpleNamespace(directories=Directories(tmp_path, tmp_path), sleep=lambda _: asyncio.sleep(0))
     answers = iter([*[Partner("web", 0)] * int(2 * TIMEOUT / POLL), Partner("web", 11)])
-    assert (await wait_for_partner("side", "web", lambda _: next(answers), backends, lambda *_: None)).pid == 11
+    assert (
+        await wait_for_and_record_partner("side", "web", lambda _: next(answers), backends, lambda *_: None)
+    ).pid == 11
     with pytest.raises(NotFound):
-        await wait_for_partner("side", "web", lambda _: None, backends, lambda *_: None)
+        await wait_for_and_record_partner("side", "web", lambda _: None, backends, lambda *_: None)

@@ -31,7 +31,7 @@ async def test_a_slow_count_is_rare_and_delays_no_new_limit(monkeypatch: pytest.
     task.team_id, task.team_limits.volume_bytes = "shop", 100
     mirror, volumes = mirror_of(make_revision(), task), Mock(all_users=lambda: {"shop-rows": ["t1"]})
     limits = team_limits.TeamLimitWatcher(lambda: mirror, volumes, Mock(), lambda: None)
-    running = asyncio.create_task(limits.watch_volumes())
+    running = asyncio.create_task(limits.limit_and_watch_volume_sizes())
     await asyncio.sleep(100)
     assert [(each.volume, each.size_bytes) for each in limits.reports] == [("shop-rows", 95)] and len(counts) == 1
     mirror.tasks["t1"].team_limits.volume_bytes = 0
@@ -44,7 +44,7 @@ async def test_a_slow_count_is_rare_and_delays_no_new_limit(monkeypatch: pytest.
 async def test_refused_connections_are_read_only_while_a_team_has_tasks_here() -> None:
     mirror, refused = mirror_of(make_revision(), make_task("t1")), AsyncMock(return_value=set())
     limits = team_limits.TeamLimitWatcher(lambda: mirror, Mock(), Mock(refused_destinations=refused), lambda: None)
-    running = asyncio.create_task(limits.watch_connections())
+    running = asyncio.create_task(limits.watch_refused_connections())
     await asyncio.sleep(100)
     assert refused.await_count == 1
     mirror.tasks["t1"].team_id, refused.return_value = "shop", {("web", "192.0.2.1")}

@@ -13,14 +13,14 @@ def test_a_split_write_of_the_device_mapper_runs_whole_until_its_last_part_is_re
     mapper = RunningWriteTracker(reports_parts=False)
     assert mapper.record_events([(100, 400)], []) == mapper.running_writes() == [(100, 400)]
     assert mapper.record_events([], [(384, 400)]) == mapper.running_writes() == []
-    assert mapper.sectors_seen == 300
+    assert mapper.written_sector_count == 300
 
 
 def test_a_split_write_of_md_runs_until_its_last_part_is_reported() -> None:
     raid = RunningWriteTracker(reports_parts=True)
     assert union(raid.record_events([(100, 400)], [(100, 256)])) == raid.running_writes() == [(100, 400)]
     raid.record_events([], [(256, 400)])
-    assert (raid.running_writes(), raid.sectors_seen) == ([], 300)
+    assert (raid.running_writes(), raid.written_sector_count) == ([], 300)
 
 
 @pytest.mark.parametrize(("reports_parts", "written"), [(True, (384, 400)), (False, (0, 400))])
@@ -28,7 +28,7 @@ def test_a_write_from_before_the_trace_counts(reports_parts: bool, written: tupl
     device = RunningWriteTracker(reports_parts=reports_parts)
     assert device.record_events([], [(384, 400)]) == [written]
     device.record_events([(500, 600)], [(500, 600)])
-    assert device.sectors_seen == 116
+    assert device.written_sector_count == 116
 
 
 def test_of_two_writes_with_one_end_either_may_complete_first() -> None:
@@ -36,7 +36,7 @@ def test_of_two_writes_with_one_end_either_may_complete_first() -> None:
     mapper.record_events([(100, 400), (392, 400)], [(392, 400)])
     assert mapper.running_writes() == [(100, 400)]
     mapper.record_events([], [(392, 400)])
-    assert (mapper.running_writes(), mapper.sectors_seen) == ([], 308)
+    assert (mapper.running_writes(), mapper.written_sector_count) == ([], 308)
 
 
 def test_a_device_that_reports_no_completions_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -98,7 +98,7 @@ async def test_containers_share_a_mount_across_agents_and_the_first_fills_it(plu
     await store.provide("two", VolumeSpec(name="data"), None)
     await store.release("one")
     assert plugin.volumes["data"] == mounts and (store.path("data") / "etc").is_dir()
-    assert not store.data_volumes() and not store.version_reports()  # or tasks would wait for this node
+    assert not store.named_data_volumes() and not store.version_reports()  # or tasks would wait for this node
     await store.release("two")
     await store.remove("data")
     assert not plugin.volumes and not plugin.killed and (plugin.data / "etc").is_dir()

@@ -431,7 +431,7 @@ async def test_standalone_use_does_not_count_as_use_by_a_task(host: FakeHost) ->
     async def use(container_id: str) -> types.UsedVolume:
         await host.volumes.provide(container_id, types.VolumeSpec(name="data"), None)
         await host.volumes.release(container_id)
-        return host.volumes.data_volumes()[0]
+        return host.volumes.named_data_volumes()[0]
 
     (host.state / "engine/containers" / ("a" * 64)).mkdir(parents=True)
     made = await use("a" * 64)
@@ -482,7 +482,7 @@ async def test_after_a_power_cut_a_volume_was_last_used_when_it_was_written(tmp_
     rows.write_text("1")
     await asyncio.sleep(0.05)
     await after.release("t1")
-    assert after.data_volumes()[0].used_at.ToNanoseconds() == pytest.approx(rows.stat().st_ctime_ns, abs=1e7)
+    assert after.named_data_volumes()[0].used_at.ToNanoseconds() == pytest.approx(rows.stat().st_ctime_ns, abs=1e7)
 
 
 async def test_a_volume_whose_options_were_lost_is_still_listed(tmp_path: Path) -> None:

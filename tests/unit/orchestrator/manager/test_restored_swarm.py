@@ -16,7 +16,11 @@ from orchestrator.core.objects.backups import request_backup
 from orchestrator.core.queries.isolated_nodes import is_isolated_node
 from orchestrator.core.queries.standby import may_belong_to_original_swarm
 from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
-from orchestrator.core.volumes.backups.schedule import backup_due_at, objects_with_backups, why_backup_cannot_start
+from orchestrator.core.volumes.backups.schedule import (
+    backup_due_at,
+    objects_with_backup_target,
+    why_backup_cannot_start,
+)
 from orchestrator.features.findings.workloads.images import image_findings
 from orchestrator.features.https import orders
 from orchestrator.manager.offline import cut_changes
@@ -50,7 +54,9 @@ def restored(node_id: str = "spare", address: int = 9) -> Snapshot:
 
 def test_it_makes_no_backups() -> None:
     snapshot = restored()
-    assert ["swarm resume" in why_backup_cannot_start(snapshot, each) for each in objects_with_backups(snapshot)] == [
+    assert [
+        "swarm resume" in why_backup_cannot_start(snapshot, each) for each in objects_with_backup_target(snapshot)
+    ] == [
         True,
         True,
     ]

@@ -115,23 +115,23 @@ class Checkout:
             empty_directory(self._directory)
         self._git("read-tree", "--reset", "-u", tree)
         self._write_marker("layout", layout)
-        self._write_lfs_files(path, [each.directory for each in submodules])
+        self._replace_lfs_pointers(path, [each.directory for each in submodules])
         for submodule in submodules:
-            self._write_submodule(*submodule, nesting + 1)
+            self._fetch_and_check_out_submodule(*submodule, nesting + 1)
         return tree
 
-    def _write_lfs_files(self, path: str, submodules: Sequence[Path]) -> None:
+    def _replace_lfs_pointers(self, path: str, submodules: Sequence[Path]) -> None:
         pointers = list(lfs.find_lfs_pointers(self._directory, submodules))
         settings = self._read_git_config(".lfsconfig") if pointers else {}
         wanted = []
         for pointer in pointers:
             name = PurePosixPath(path, pointer.file.relative_to(self._directory))
-            if not lfs.is_excluded(name, settings.get("lfs.fetchexclude", "")):
+            if not lfs.is_excluded_from_fetch(name, settings.get("lfs.fetchexclude", "")):
                 wanted.append(pointer)
         if wanted:
             lfs.LfsDownloader(self._remote, self._credentials, settings.get("lfs.url", "")).replace(wanted)
 
-    def _write_submodule(self, directory: Path, remote: Remote, commit: str, nesting: int) -> None:
+    def _fetch_and_check_out_submodule(self, directory: Path, remote: Remote, commit: str, nesting: int) -> None:
         if nesting > MAX_NESTING:
             raise CommitRefused(f'the submodule "{directory}" is nested more than {MAX_NESTING} deep; {_SKIP}')
         if directory.resolve() != directory.absolute():  # it could overwrite the settings of Git

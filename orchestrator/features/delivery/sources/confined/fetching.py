@@ -51,7 +51,7 @@ def _poll_repository(job: dict[str, Any], credentials: Credentials) -> dict[str,
     return update_workspace(job, credentials, ref, head)
 
 
-def _one_line(text: str) -> str:
+def _as_printable_line(text: str) -> str:
     return " ".join("".join(each if each.isprintable() else " " for each in text).split())
 
 
@@ -62,7 +62,7 @@ def main() -> None:
     except RepositoryUnreadable as error:
         result = {"error": str(error).replace(job["password"], "***") if job["password"] else str(error)}
     for name, limit in _MAX_TEXTS.items():
-        result[name] = _one_line(result.get(name, ""))[:limit]
+        result[name] = _as_printable_line(result.get(name, ""))[:limit]
     json.dump({**result, "known_hosts": KNOWN_HOSTS.read_text()[:_MAX_KNOWN_HOSTS].strip()}, sys.stdout)
 
 

@@ -32,7 +32,7 @@ def _run(*command: str | Path) -> None:
         raise OSError(" ".join(done.stderr.split()))
 
 
-def _hand_over_listeners(address: str, ports: list[int], caller: socket.socket) -> None:
+def _set_up_loopback_and_send_listeners(address: str, ports: list[int], caller: socket.socket) -> None:
     _run("ip", "link", "set", "lo", "up")
     if not address.startswith("127."):
         _run("ip", "address", "add", address, "dev", "lo")
@@ -59,7 +59,7 @@ def _write_bundle(settings: dict[str, Any]) -> None:
         (root / "etc" / name).write_text(text)
 
 
-def _choose_runtime(names: list[str]) -> str:
+def _choose_and_prepare_runtime(names: list[str]) -> str:
     runtime = next(filter(shutil.which, names), None)
     if runtime is None:
         raise OSError(f"install {' or '.join(names)} on all managers")
@@ -78,9 +78,9 @@ def main(channel: int, *files: int) -> int:
         os.dup2(copy, number)
     os.umask(0o022)
     settings = json.loads(caller.makefile().readline())
-    _hand_over_listeners(settings["address"], settings["ports"], caller)
+    _set_up_loopback_and_send_listeners(settings["address"], settings["ports"], caller)
     _write_bundle(settings)
-    runtime = _choose_runtime(settings["runtimes"])
+    runtime = _choose_and_prepare_runtime(settings["runtimes"])
     command = (runtime, "run", f"--preserve-fds={len(files)}", "--no-new-keyring", "sandbox")
     container = subprocess.Popen(command, cwd=_BUNDLE, pass_fds=preserved)
     threading.Thread(target=_kill_when_caller_closes, args=(caller, runtime, container), daemon=True).start()

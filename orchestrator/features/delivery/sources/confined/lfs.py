@@ -87,7 +87,7 @@ def find_lfs_pointers(directory: Path, submodules: Sequence[Path]) -> Iterator[L
                 yield LfsPointer(file, found[1].decode(), int(found[2]))
 
 
-def is_excluded(path: PurePosixPath, patterns: str) -> bool:
+def is_excluded_from_fetch(path: PurePosixPath, patterns: str) -> bool:
     """Whether one of the patterns matches the path.
 
     `patterns` is the value of `lfs.fetchexclude`. As in .gitignore, one without a slash matches at any depth."""
@@ -120,15 +120,15 @@ class LfsDownloader:
         if sum(each.size for each in missing) > free_bytes():
             raise CommitTooLarge
         for batch in batched(missing, MAX_BATCH, strict=False):
-            with _name_lfs_file_in_errors(batch[0]):
+            with _translate_errors_for_lfs_file(batch[0]):
                 answers = self._request_download_urls(batch)
             for pointer in batch:
-                with _name_lfs_file_in_errors(pointer):
+                with _translate_errors_for_lfs_file(pointer):
                     self._download(pointer, answers[pointer.oid])
                 with suppress(FileExistsError):  # another pointer names it too
                     pointer.cache_path.hardlink_to(pointer.file)
 
-    def _batch_endpoint(self) -> dict[str, Any]:
+    def _discover_lfs_endpoint(self) -> dict[str, Any]:
         remote = self._remote
         if self._url and _server_of(self._url) != self._server:  # whoever can push could choose any host
             raise _ForbiddenLocation(
@@ -141,7 +141,7 @@ class LfsDownloader:
         return dict(json.loads(answer))
 
     def _request_download_urls(self, batch: Sequence[LfsPointer]) -> dict[str, Any]:
-        endpoint = self._batch_endpoint()
+        endpoint = self._discover_lfs_endpoint()
         objects = {each.oid: {"oid": each.oid, "size": each.size} for each in batch}
         body = json.dumps({"operation": "download", "transfers": ["basic"], "objects": list(objects.values())})
         headers = {"Accept": _MEDIA_TYPE, "Content-Type": _MEDIA_TYPE} | (endpoint.get("header") or {})
@@ -230,7 +230,7 @@ def _error_message(response: HTTPResponse) -> str:
 
 
 @contextmanager
-def _name_lfs_file_in_errors(pointer: LfsPointer) -> Iterator[None]:
+def _translate_errors_for_lfs_file(pointer: LfsPointer) -> Iterator[None]:
     name = f'the Git LFS file "{pointer.file}"'
     try:
         yield

@@ -25,7 +25,7 @@ def _run(*command: str | Path, files: tuple[int, ...] = ()) -> None:
         raise OSError(" ".join(done.stderr.split()))
 
 
-def _mount_image(image: int, place: Path, size: int) -> None:
+def _format_and_mount_image(image: int, place: Path, size: int) -> None:
     path = f"/proc/self/fd/{image}"
     os.ftruncate(image, int(size * _OVERHEAD))
     _run(*_FORMAT.split(), path, files=(image,))
@@ -34,7 +34,7 @@ def _mount_image(image: int, place: Path, size: int) -> None:
 
 def main(image: int, place: Path, user: int, size: int, most_files: int) -> None:
     try:
-        _mount_image(image, place, size)
+        _format_and_mount_image(image, place, size)
     except OSError:
         os.ftruncate(image, 0)
         options = f"nosuid,nodev,mode=755,size={size},nr_inodes={most_files}"

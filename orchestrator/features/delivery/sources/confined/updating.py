@@ -31,12 +31,12 @@ def update_workspace(job: dict[str, Any], credentials: Credentials, ref: str, he
     try:
         is_reused = any(Path(CACHE).iterdir())
         try:
-            _check_out(job, credentials, ref, result)
+            _fetch_and_check_out(job, credentials, ref, result)
         except CommitTooLarge, FetchFailed:
             _empty_workspace()
             if not is_reused:
                 raise
-            _check_out(job, credentials, ref, result)
+            _fetch_and_check_out(job, credentials, ref, result)
     except CommitRefused as refusal:
         result |= {"tree": result["commit"], "refusal": str(refusal)}
     except OSError as error:
@@ -50,7 +50,7 @@ def update_workspace(job: dict[str, Any], credentials: Credentials, ref: str, he
     return result
 
 
-def _check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: dict[str, str]) -> None:
+def _fetch_and_check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: dict[str, str]) -> None:
     """Fetches and writes the commit. It fills `result` step by step, so that the commit's id is there even after an error."""
     if (remote := parse_remote(job["url"])) is None:
         raise RepositoryUnreadable("its URL names no server")

@@ -206,7 +206,7 @@ async def test_frozen_containers_are_thawed_also_after_a_failure_and_after_the_a
 
     killed = freezer.frozen(lambda: ["one"])
     await killed.__aenter__()
-    await Freezer(runtime, tmp_path / "frozen").thaw_all()  # type: ignore[arg-type, return-value]
+    await Freezer(runtime, tmp_path / "frozen").thaw_containers_left_frozen()  # type: ignore[arg-type, return-value]
     assert runtime.paused == {"paused"}
 
 

@@ -29,7 +29,9 @@ def stub(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stub]:
 @pytest.fixture
 async def sites(stub: Stub) -> Sites:
     made, pebble = Sites(await Api().start()), stub.pebble
-    await made.api.transactions.update(lambda snapshot: internal_ca.create_missing_keys(snapshot, time.time()))
+    await made.api.transactions.update(
+        lambda snapshot: internal_ca.changes_to_create_missing_keys(snapshot, time.time())
+    )
     await made.configure(directory=pebble.directory, ca_pem=pebble.ca_file.read_text(), resolver=pebble.resolver)
     stub.thumbprint = made.api.snapshot.cluster.site_keys.acme_thumbprint
     return made

@@ -259,7 +259,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
 
     def _provide(self, agent, task: types.Task) -> None:
         box = self.boxes[task.id]
-        self._mount(agent, task, box.named_volumes())
+        self._mount_if_needed(agent, task, box.named_volumes())
         if any(box.shares(path, old) for path in box.paths(Storage.SINGLE_WRITER) for old in self._on(box.host)):
             raise FailedPrecondition("the volume allows a single writer")
 

@@ -42,38 +42,46 @@ class _Handler(BaseHTTPRequestHandler):
             assert "scope=repository%3Atoken%3Apull" in self.path and "service=here" in self.path
             user = base64.b64decode(authorization.removeprefix("Basic ")).decode()
             granted = user in ("", "u:p")
-            self._send(200 if granted else 401, b'{"token": "t"}')
+            self._queue_or_abandon_stream(200 if granted else 401, b'{"token": "t"}')
         elif self.path.startswith("/v2/free/manifests/1"):
             assert "image.index" in self.headers["Accept"]
-            self._send(200, BODY, {"Docker-Content-Digest": DIGEST})
+            self._queue_or_abandon_stream(200, BODY, {"Docker-Content-Digest": DIGEST})
         elif self.path.startswith("/v2/bare/"):
-            self._send(200, BODY)
+            self._queue_or_abandon_stream(200, BODY)
         elif self.path.startswith("/v2/token/") and authorization != "Bearer t":
-            self._send(401, b"", {"WWW-Authenticate": f'Bearer realm="http://{host}/token",service="here"'})
+            self._queue_or_abandon_stream(
+                401, b"", {"WWW-Authenticate": f'Bearer realm="http://{host}/token",service="here"'}
+            )
         elif self.path.startswith("/v2/secret/") and not authorization:
-            self._send(401, b"", {"WWW-Authenticate": 'Basic realm="x"'})
+            self._queue_or_abandon_stream(401, b"", {"WWW-Authenticate": 'Basic realm="x"'})
         elif self.path.startswith("/v2/secret/"):
             right = base64.b64decode(authorization.removeprefix("Basic ")) == b"u:p"
-            self._send(200 if right else 401, BODY)
+            self._queue_or_abandon_stream(200 if right else 401, BODY)
         elif self.path.startswith("/v2/token/"):
-            self._send(200, BODY)
+            self._queue_or_abandon_stream(200, BODY)
         elif self.path.startswith("/v2/odd/"):
-            self._send(401, b"", {"WWW-Authenticate": 'Bearer realm="http://[odd/token",service="here"'})
+            self._queue_or_abandon_stream(
+                401, b"", {"WWW-Authenticate": 'Bearer realm="http://[odd/token",service="here"'}
+            )
         elif self.path.startswith("/v2/elsewhere/"):
             scheme = self.path.split("/")[3]
-            self._send(401, b"", {"WWW-Authenticate": f'Bearer realm="{scheme}://auth.test/token",service="here"'})
+            self._queue_or_abandon_stream(
+                401, b"", {"WWW-Authenticate": f'Bearer realm="{scheme}://auth.test/token",service="here"'}
+            )
         elif self.path.startswith("/v2/plain/"):
-            self._send(401, b"", {"WWW-Authenticate": f'Bearer realm="https://{host}/token",service="here"'})
+            self._queue_or_abandon_stream(
+                401, b"", {"WWW-Authenticate": f'Bearer realm="https://{host}/token",service="here"'}
+            )
         elif self.path.startswith("/v2/limited/"):
-            self._send(429, b"")
+            self._queue_or_abandon_stream(429, b"")
         elif self.path.startswith("/v2/status/") and "/referrers/" in self.path:
-            self._send(int(self.path.split("/")[3]), b"")
+            self._queue_or_abandon_stream(int(self.path.split("/")[3]), b"")
         elif self.path.startswith("/v2/broken/"):
-            self._send(503, b"")
+            self._queue_or_abandon_stream(503, b"")
         else:
-            self._send(404, b"")
+            self._queue_or_abandon_stream(404, b"")
 
-    def _send(self, status: int, body: bytes, headers: dict[str, str] | None = None) -> None:
+    def _queue_or_abandon_stream(self, status: int, body: bytes, headers: dict[str, str] | None = None) -> None:
         self.send_response(status)
         for name, value in (headers or {}).items():
             self.send_header(name, value)

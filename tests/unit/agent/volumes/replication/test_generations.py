@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.volumes.copies import VolumeMetadata, write_metadata
 from agent.volumes.replication.generations import mark_as_replaced, put_chosen_files_into_use, save_copy_if_newer
-from agent.volumes.replication.reporting import has_caught_up_with_backup, may_be_last_copy, needs_new_report
+from agent.volumes.replication.reporting import has_caught_up_with_backup, may_get_no_further_update, needs_new_report
 from agent.volumes.replication.sizes import ReplacedVolumeSizes
 from agent.volumes.replication.state import NEVER, ReplicationState
 from agent.volumes.store import SwarmHooks
@@ -158,9 +158,9 @@ def test_the_first_freeze_is_reported_at_once() -> None:
 def test_the_last_copy_of_a_lost_primary_node_is_reported_at_once() -> None:
     held, data = types.HeldVolume(contents_at=timestamp(100.0)), types.Volume()
     data.spec.copies.every.seconds = 10
-    assert not may_be_last_copy(held, data, 111.0) and may_be_last_copy(held, data, 120.0)
+    assert not may_get_no_further_update(held, data, 111.0) and may_get_no_further_update(held, data, 120.0)
     data.home.leaving_since.seconds = 101
-    assert may_be_last_copy(held, data, 102.0)
+    assert may_get_no_further_update(held, data, 102.0)
 
 
 def test_only_the_first_copy_after_a_backup_is_reported_at_once() -> None:
@@ -224,7 +224,7 @@ async def in_use(node: Node) -> VolumeMetadata:
     await node.activate(volume(1))
     await node.store.provide("t1", DATA, None)
     (node.place / "note").write_text("written")
-    return node.store.history.version_for_copy("data", in_use=True)
+    return node.store.history.prepare_version_for_copy("data", in_use=True)
 
 
 def give_copy(node: Node, label: VolumeMetadata) -> None:
@@ -237,9 +237,9 @@ async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_pa
     primary_node, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
     await in_use(primary_node)
     shutil.copytree(tmp_path / "home", tmp_path / "image")
-    give_copy(keeper, primary_node.store.history.version_for_copy("data", in_use=True))
+    give_copy(keeper, primary_node.store.history.prepare_version_for_copy("data", in_use=True))
     await save_copy_if_newer(
-        keeper.store, volume(1), primary_node.store.history.version_for_copy("data", in_use=True), CLOCK
+        keeper.store, volume(1), primary_node.store.history.prepare_version_for_copy("data", in_use=True), CLOCK
     )
     returned = Node(tmp_path / "image")
     for _ in range(5):  # more rounds than the copy is ahead
@@ -252,10 +252,12 @@ async def test_a_newer_copy_that_the_operator_passed_over_is_superseded_volume(t
     primary_node, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
     await in_use(primary_node)
     shutil.copytree(tmp_path / "home", tmp_path / "image")
-    give_copy(keeper, primary_node.store.history.version_for_copy("data", in_use=True))
+    give_copy(keeper, primary_node.store.history.prepare_version_for_copy("data", in_use=True))
     returned, chosen = Node(tmp_path / "image"), volume(2, keeps_own=True)
     await returned.activate(chosen)
-    await save_copy_if_newer(keeper.store, chosen, returned.store.history.version_for_copy("data", in_use=False), CLOCK)
+    await save_copy_if_newer(
+        keeper.store, chosen, returned.store.history.prepare_version_for_copy("data", in_use=False), CLOCK
+    )
     assert [note.read_text() for note in keeper.place.parent.glob("data.before-*/note")] == ["copy"]
 
 
@@ -327,10 +329,10 @@ async def test_a_volume_that_returns_sets_the_old_contents_aside(
     node: Node, wrote_after_the_copy: bool, moves_and_restarts: int
 ) -> None:
     await in_use(node)
-    node.store.history.start_new_branch("data")  # the first branch is never dropped
+    node.store.history.branch_at_next_advance("data")  # the first branch is never dropped
     node.store.history.advance_before_writes("data")
     await node.store.release("t1")
-    returning = node.store.history.version_for_copy("data", in_use=wrote_after_the_copy)
+    returning = node.store.history.prepare_version_for_copy("data", in_use=wrote_after_the_copy)
     await node.activate(volume(1))  # this is no write
     for branch in range(1, 1 + moves_and_restarts):  # on other nodes
         returning.version.CopyFrom(volume_versions.advanced(returning.version, branch))
@@ -345,7 +347,7 @@ async def test_replaced_contents_are_measured_once(node: Node) -> None:
     node.write("x" * 100_000)
     node.receive("copy")
     await node.activate(volume(2, contents_at=COPIED_AT))
-    sizes, used = ReplacedVolumeSizes(node.store), node.store.data_volumes()
+    sizes, used = ReplacedVolumeSizes(node.store), node.store.named_data_volumes()
     await sizes.measure(sizes.fill_in_known_sizes(used, node.store.version_reports()))
     assert not sizes.fill_in_known_sizes(used, node.store.version_reports())
     assert {each.name == "data": each.size_bytes // 100_000 for each in used} == {True: 0, False: 1}

@@ -125,7 +125,7 @@ def test_a_volume_in_use_is_reported_ahead_of_its_copies_while_a_round_begins(tm
     history = VersionHistory(tmp_path)
     history.advance_before_writes("data")
     read = history.read("data")
-    label = history.version_for_copy("data", in_use=True)
+    label = history.prepare_version_for_copy("data", in_use=True)
     assert contains(history.version_report("data", read, in_use=True).version, label.version)
 
 

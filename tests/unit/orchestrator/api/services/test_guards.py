@@ -184,7 +184,7 @@ async def test_a_closed_path_holds_no_secret_and_outlasts_dockers_updates(swarm:
     swarm.run("service create -d --name admin --domain a.test/admin,basic-auth=staff web")
     client = SwarmClient(swarm.served)
     assert (await client.ask("DELETE", "/services/admin")).status == 200
-    assert not list(kinds.keys_used_by(swarm.service("web").spec))
+    assert not list(kinds.keys_used_by_service(swarm.service("web").spec))
     spec = (await client.ask("GET", "/services/web")).json["Spec"] | {"Labels": {"swarm.domain": "a.test,sticky"}}
     version = str(swarm.service("web").meta.version)
     assert (await client.ask("POST", "/services/web/update", spec, version=version)).status == 200

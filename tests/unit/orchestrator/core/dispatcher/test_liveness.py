@@ -122,8 +122,8 @@ def test_a_silent_node_whose_agent_lives_gets_more_time_but_not_forever() -> Non
     liveness = HeartbeatDeadlines(1.0, 0.0)
     for node_id in ("slow", "dead"):
         liveness.record_heartbeat(node_id, 10.0)
-    assert liveness.late_nodes(11.0) == []
-    assert liveness.late_nodes(12.0) == ["slow", "dead"]
+    assert liveness.late_or_disconnected_nodes(11.0) == []
+    assert liveness.late_or_disconnected_nodes(12.0) == ["slow", "dead"]
     for tick in range(40, 100):
         down = liveness.take_expired_nodes(tick / 4, {"slow"})
         assert down == ({13.0: ["dead"], 10.0 + 3 * SLOW_FACTOR: ["slow"]}.get(tick / 4, []))

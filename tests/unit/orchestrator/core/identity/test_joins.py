@@ -9,7 +9,7 @@ from swarm.v1.enrolment_pb2 import JoinRequest
 from orchestrator.api.forwarding.channels import agent_address
 from orchestrator.core.allocator import Rotation, step
 from orchestrator.core.dispatcher.leader.nodes import NodeReady, PendingNodeChanges
-from orchestrator.core.identity.joins import check_join
+from orchestrator.core.identity.joins import check_host_may_join
 from orchestrator.core.identity.membership import check_node_may_change_address, join_changes
 from orchestrator.core.objects.networks import create_network
 from orchestrator.core.store import Snapshot
@@ -71,16 +71,16 @@ def test_only_nodes_behind_nat_call_other_agents_through_the_mesh() -> None:
 
 
 def test_only_workers_of_an_encrypted_swarm_join_from_behind_nat() -> None:
-    check_join(swarm(), request(behind_nat=True), WORKER)
+    check_host_may_join(swarm(), request(behind_nat=True), WORKER)
     with pytest.raises(FailedPrecondition, match="cannot be a manager behind NAT"):
-        check_join(swarm(), request(behind_nat=True), MANAGER)
+        check_host_may_join(swarm(), request(behind_nat=True), MANAGER)
     with pytest.raises(FailedPrecondition, match="swarm update --encrypted"):
-        check_join(swarm(encrypted=False), request(behind_nat=True), WORKER)
+        check_host_may_join(swarm(encrypted=False), request(behind_nat=True), WORKER)
 
 
 def test_a_home_inside_an_overlays_subnet_is_refused() -> None:
     with pytest.raises(FailedPrecondition, match=r"10\.0\.0\.7, which is inside .* its router"):
-        check_join(allocated(swarm()), request("10.0.0.7", behind_nat=True), WORKER)
+        check_host_may_join(allocated(swarm()), request("10.0.0.7", behind_nat=True), WORKER)
 
 
 @pytest.mark.parametrize(
@@ -96,16 +96,16 @@ def test_the_allocator_avoids_the_other_addresses_of_hosts(fields: dict[str, obj
 @pytest.mark.parametrize("address", ["240.0.0.1", "241.0.0.9", "127.0.0.1"])
 def test_no_host_claims_an_address_that_leads_elsewhere(address: str) -> None:
     with pytest.raises(InvalidArgument, match="--advertise-addr"):
-        check_join(swarm(), request(address), WORKER)
+        check_host_may_join(swarm(), request(address), WORKER)
     with pytest.raises(InvalidArgument, match="--data-path-addr"):
-        check_join(swarm(), request(data_path_address=address), WORKER)
+        check_host_may_join(swarm(), request(data_path_address=address), WORKER)
 
 
 def test_a_data_path_on_ipv6_needs_encryption() -> None:
-    check_join(swarm(), request(data_path_address="2001:db8::2"), WORKER)
-    check_join(swarm(encrypted=False), request(data_path_address="172.16.0.3"), WORKER)
+    check_host_may_join(swarm(), request(data_path_address="2001:db8::2"), WORKER)
+    check_host_may_join(swarm(encrypted=False), request(data_path_address="172.16.0.3"), WORKER)
     with pytest.raises(FailedPrecondition, match="only encrypted tunnels can use IPv6"):
-        check_join(swarm(encrypted=False), request(data_path_address="2001:db8::2"), WORKER)
+        check_host_may_join(swarm(encrypted=False), request(data_path_address="2001:db8::2"), WORKER)
 
 
 @pytest.mark.parametrize(
@@ -131,8 +131,8 @@ def test_a_user_may_take_a_part_of_a_summary_route_but_no_network_of_a_host() ->
 
 def test_a_host_behind_one_to_one_nat_needs_its_router_and_an_address_of_its_own() -> None:
     snapshot = allocated(described(swarm(), "m1"))
-    check_join(snapshot, request("203.0.113.5", local_address="172.31.5.5"), MANAGER)
+    check_host_may_join(snapshot, request("203.0.113.5", local_address="172.31.5.5"), MANAGER)
     with pytest.raises(FailedPrecondition, match=r"10\.0\.0\.77, which is inside .* its router"):
-        check_join(snapshot, request("203.0.113.5", local_address="10.0.0.77"), MANAGER)
+        check_host_may_join(snapshot, request("203.0.113.5", local_address="10.0.0.77"), MANAGER)
     with pytest.raises(FailedPrecondition, match='which node "m1" has'):
-        check_join(snapshot, request("192.0.2.1", local_address="172.31.5.5"), WORKER)
+        check_host_may_join(snapshot, request("192.0.2.1", local_address="172.31.5.5"), WORKER)

@@ -54,20 +54,20 @@ async def test_a_line_feed_in_an_address_makes_no_second_name() -> None:
 async def test_only_the_certificate_in_a_users_file_becomes_the_ca() -> None:
     own = RootAuthority.create("other", NOW).state()
     file = b"friendlyName: M\xfcller\n" + own.certificate_pem + own.private_key_pem
-    ca = await signing.new_authority(CLUSTER, file, file, now=NOW)
+    ca = await signing.create_replacement_ca(CLUSTER, file, file, now=NOW)
     assert ca.certificate_pem == own.certificate_pem + AUTHORITY.certificate_pem
 
 
 async def test_a_bundle_is_too_large_for_a_ca() -> None:
     with pytest.raises(InvalidArgument, match="larger than 32768 bytes; give only the CA's own certificate and key"):
-        await signing.new_authority(CLUSTER, bytes(MAX_CA_BYTES), CLUSTER.ca.private_key_pem, now=NOW)
+        await signing.create_replacement_ca(CLUSTER, bytes(MAX_CA_BYTES), CLUSTER.ca.private_key_pem, now=NOW)
 
 
 async def test_the_next_ca_is_made_by_the_former_one() -> None:
-    ca = await signing.new_authority(CLUSTER, b"", b"", now=NOW)
+    ca = await signing.create_replacement_ca(CLUSTER, b"", b"", now=NOW)
     assert ca.certificate_pem.endswith(AUTHORITY.certificate_pem) and ca.cross_signed_pem
     rotating = types_pb2.Cluster(id="c1", ca=ca)
     chain = await signing.sign(rotating, KEYS.csr_pem, Subject("n1", Role.MANAGER), now=NOW)
     assert chain.endswith(ca.cross_signed_pem + ca.certificate_pem)
     with pytest.raises(InvalidArgument, match="certificate and its private key"):
-        await signing.new_authority(CLUSTER, AUTHORITY.certificate_pem, b"x", now=NOW)
+        await signing.create_replacement_ca(CLUSTER, AUTHORITY.certificate_pem, b"x", now=NOW)

@@ -73,7 +73,7 @@ def test_files_shrink_with_compaction() -> None:
         journal.add(b"\0" + bytes(100), index, 1)
         journal.sync()
     before = disk.used()
-    journal.start_new_segment()
+    journal.start_new_segment_unless_small()
     journal.deleteEntriesTo(390)
     assert disk.used() < before / 5
     assert entries(Journal(disk, INITIAL))[-5:] == entries(journal)[-5:]
@@ -112,7 +112,7 @@ def workload(journal: Journal, rng: random.Random, model: Model) -> None:
         elif kind < 0.93 and len(journal) > 4:
             forgotten = rng.randint(1, len(journal) // 2)
             model.possible.append((journal[forgotten:], model.hard_state))
-            journal.start_new_segment()
+            journal.start_new_segment_unless_small()
             journal.deleteEntriesTo(forgotten)
         model.possible.append((journal[:], (journal.getCurrentTerm(), journal.getVotedForNodeId())))
         journal.sync()
@@ -249,10 +249,10 @@ def test_a_segment_that_found_no_room_does_not_come_back(seed: int) -> None:
     disk = VirtualDirectory(random.Random(seed))
     journal = filled(disk)
     disk.capacity = disk.used()
-    journal.start_new_segment()
+    journal.start_new_segment_unless_small()
     journal.setCurrentTerm(2, "a")
     journal.sync()
-    journal.start_new_segment()
+    journal.start_new_segment_unless_small()
     disk.crash(power=True)
     again = Journal(disk, INITIAL)
     assert entries(again) == entries(journal)

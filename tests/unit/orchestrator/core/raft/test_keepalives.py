@@ -33,19 +33,19 @@ def test_it_speaks_only_while_the_disk_holds_the_member_for_long() -> None:
 
     message = pb.RaftMessage(append_entries=pb.AppendEntries(term=7, presence_only=True))
     sender = KeepaliveSender(transmit, 0.05, clock.monotonic)
-    sender.send_keepalives()
+    sender.send_keepalives_if_sync_is_slow()
     sender.disk_sync_started(["b", "c"], message)
-    sender.send_keepalives()
+    sender.send_keepalives_if_sync_is_slow()
     assert sent == []
     clock.advance(0.06)
-    sender.send_keepalives()
+    sender.send_keepalives_if_sync_is_slow()
     assert sent == [("b", 7, True), ("c", 7, True)]
     clock.advance(MAX_KEEPALIVE_SECONDS)
-    sender.send_keepalives()
+    sender.send_keepalives_if_sync_is_slow()
     assert len(sent) == 2  # a disk that hangs for good costs the leadership
     sender.disk_sync_ended()
     sender.disk_sync_started(["b"], message)
     sender.disk_sync_ended()
     clock.advance(0.06)
-    sender.send_keepalives()
+    sender.send_keepalives_if_sync_is_slow()
     assert len(sent) == 2

@@ -10,7 +10,7 @@ from swarm.basics.errors import FailedPrecondition
 from orchestrator.core.consensus import Member
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.journal import Journal
-from orchestrator.core.raft.sealing import KEY_BYTES, DecryptionFailed, Sealer, sealer_from
+from orchestrator.core.raft.sealing import KEY_BYTES, DecryptionFailed, Sealer, load_or_create_sealer
 from orchestrator.core.raft.snapshots import SnapshotDamaged, SnapshotStore
 from tests.support.simulations.raft.virtual_disk import VirtualDirectory
 
@@ -105,7 +105,7 @@ def test_a_snapshot_that_arrives_damaged_or_cut_is_refused() -> None:
 
 def test_a_key_is_made_once(tmp_path: Path) -> None:
     path = tmp_path / "certificates" / "data.key"
-    first, again = sealer_from(path), sealer_from(path)
+    first, again = load_or_create_sealer(path), load_or_create_sealer(path)
     assert first is not None and again is not None
     assert again.open(first.seal(b"x", b"place"), b"place") == b"x"
     with pytest.raises(DecryptionFailed):
@@ -113,5 +113,5 @@ def test_a_key_is_made_once(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o077 == 0
     path.write_bytes(b"short")
     with pytest.raises(FailedPrecondition, match="is not a data key"):
-        sealer_from(path)
-    assert sealer_from(None) is None
+        load_or_create_sealer(path)
+    assert load_or_create_sealer(None) is None

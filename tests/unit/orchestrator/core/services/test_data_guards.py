@@ -13,7 +13,7 @@ from orchestrator.core.services.databases import (
     runs_other_version_on_same_data,
 )
 from orchestrator.core.store import Create, Snapshot, copy_of
-from orchestrator.core.volumes.single_writers import check_volumes_not_taken_over
+from orchestrator.core.volumes.single_writers import check_rollback_adds_no_second_writer
 from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.stacks.model import Stack
 from tests.support.snapshots.volumes import service, world
@@ -87,6 +87,6 @@ def test_an_application_leaves_data_if_no_service_mounts_its_volume_any_more(opt
 def test_a_job_that_uses_the_volume_prevents_no_rollback() -> None:
     db, other = service(volume=""), service("export")
     with pytest.raises(FailedPrecondition, match="would write to the volume"):
-        check_volumes_not_taken_over(world(db, copy_of(other)), db, service().spec)
+        check_rollback_adds_no_second_writer(world(db, copy_of(other)), db, service().spec)
     other.spec.mode.replicated_job.SetInParent()
-    check_volumes_not_taken_over(world(db, other), db, service().spec)
+    check_rollback_adds_no_second_writer(world(db, other), db, service().spec)

@@ -10,7 +10,7 @@ import pytest
 from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.core.store.collector import exempt_store_from_gc, gc_paused
+from orchestrator.core.store.collector import exempt_store_from_gc, gc_paused_then_frozen
 
 
 @pytest.fixture(autouse=True)
@@ -62,14 +62,14 @@ def test_a_cycle_that_lived_through_many_writes_is_freed_with_its_snapshot() -> 
 
 
 def test_the_collector_pauses_and_resumes_also_after_an_error() -> None:
-    with pytest.raises(ValueError), gc_paused():
+    with pytest.raises(ValueError), gc_paused_then_frozen():
         assert not gc.isenabled()
         raise ValueError
     assert gc.isenabled()
 
 
 def test_what_a_restore_made_is_frozen_before_the_collector_resumes() -> None:
-    with gc_paused():
+    with gc_paused_then_frozen():
         snapshot = with_tasks(1_000)
     assert len(gc.get_objects()) < len(snapshot.tasks) / 10
 

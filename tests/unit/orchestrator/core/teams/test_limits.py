@@ -17,7 +17,7 @@ from agent.images.build.run.settings import step_settings
 from orchestrator.core.controllers.core import ControlCore
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.core.store.snapshot import apply_changes
-from orchestrator.core.teams.builds import check_and_limit_request
+from orchestrator.core.teams.builds import check_and_limit_build_host_request
 from orchestrator.features.findings.workloads.team_limits import team_limit_findings
 from tests.support.managers.api import web
 
@@ -97,7 +97,9 @@ def test_nodes_learn_whether_somebody_chose_the_limit_of_processes(limits: Any, 
 def test_builds_get_the_limits_of_their_team() -> None:
     def build(name: str, **options: Any) -> Any:
         request = BuildInput(options=options).SerializeToString()
-        return BuildInput.FromString(check_and_limit_request(state, {"shop"}, node(name), "Solve", request)).options
+        return BuildInput.FromString(
+            check_and_limit_build_host_request(state, {"shop"}, node(name), "Solve", request)
+        ).options
 
     state = Swarm({"global": {}}, constraints=["node.role==worker"]).state
     options = build("w1")

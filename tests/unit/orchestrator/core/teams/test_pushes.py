@@ -16,7 +16,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from orchestrator.core.store import Create, Snapshot, Store, kinds
 from orchestrator.core.teams.admission import check_spec
 from orchestrator.core.teams.pushes import uses_needing_approval
-from orchestrator.core.teams.sources import check_and_limit_git_build_request, check_published_image_names
+from orchestrator.core.teams.sources import check_and_limit_git_build_request, check_image_names_of_teamless_push
 from orchestrator.features.delivery.releases import recipes
 
 PUSH = Peer("git:blog", Role.USER, "c", session="d", followed_stack="blog")
@@ -141,7 +141,7 @@ def test_a_build_replaces_no_image_of_others(tag: str) -> None:
     with pytest.raises(PermissionDenied, match=r"may not replace .* source update blog --allow image="):
         build(swarm(service()), tag)
     with pytest.raises(PermissionDenied, match="may not replace"):
-        check_published_image_names(swarm(service()), PUSH, [tag])
+        check_image_names_of_teamless_push(swarm(service()), PUSH, [tag])
 
 
 def test_a_build_may_have_own_names_free_ones_and_those_that_its_stack_runs() -> None:

@@ -19,7 +19,7 @@ from orchestrator.core.images import catalog
 from orchestrator.core.services.gate import check_transaction
 from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.teams.admission import check_may_enter_task, check_spec
-from orchestrator.core.teams.builds import check_and_limit_request
+from orchestrator.core.teams.builds import check_and_limit_build_host_request
 from orchestrator.core.teams.images import image_rights
 from orchestrator.core.teams.settings import check_settings, fields_members_may_set
 from tests.support.managers.api import Api, web
@@ -182,7 +182,7 @@ def test_a_digest_in_a_spec_closes_no_image() -> None:
 
 def build(team: str, **options: Any) -> BuildOptions:
     request = BuildInput(options=options).SerializeToString()
-    return BuildInput.FromString(check_and_limit_request(state(), {team}, NODE, "Solve", request)).options
+    return BuildInput.FromString(check_and_limit_build_host_request(state(), {team}, NODE, "Solve", request)).options
 
 
 def test_the_builds_of_teams_share_no_cache() -> None:
@@ -209,13 +209,13 @@ def test_refused_builds(options: dict[str, Any]) -> None:
 def test_the_image_of_another_team_gets_no_new_name(source: str) -> None:
     request = TagImageRequest(source=source, target="shop/web").SerializeToString()
     with pytest.raises(PermissionDenied):
-        check_and_limit_request(state(), {"shop"}, NODE, "Tag", request)
+        check_and_limit_build_host_request(state(), {"shop"}, NODE, "Tag", request)
 
 
 def test_the_image_of_another_team_is_not_removed_under_an_own_name() -> None:
     request = RemoveImageRequest(reference=f"shop/web@{OF_BLOG}").SerializeToString()
     with pytest.raises(PermissionDenied, match="by its digest"):
-        check_and_limit_request(state(), {"shop"}, NODE, "Remove", request)
+        check_and_limit_build_host_request(state(), {"shop"}, NODE, "Remove", request)
 
 
 @pytest.mark.parametrize(
@@ -229,7 +229,9 @@ def test_the_image_of_another_team_is_not_removed_under_an_own_name() -> None:
 )
 def test_a_node_gets_the_rights_from_the_manager(method: str, sent: Any) -> None:
     sent.rights.sender, sent.rights.names["docker.io/blog/web"] = "t2", True
-    rights = sent.FromString(check_and_limit_request(state(), {"shop"}, NODE, method, sent.SerializeToString())).rights
+    rights = sent.FromString(
+        check_and_limit_build_host_request(state(), {"shop"}, NODE, method, sent.SerializeToString())
+    ).rights
     assert rights.sender == "t1" and not may_use_name(rights, "blog/web")
 
 

@@ -13,12 +13,12 @@ from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.history import EventHistory
 from orchestrator.core.volumes.waits import (
-    status_for_slot_data,
-    why_volume_state_is_unknown,
+    status_for_unreachable_slot_data,
+    why_newest_files_are_unknown,
     why_waits_for_missing_files,
 )
 from orchestrator.features.findings import Observed, all_findings
-from orchestrator.features.findings.cluster.nodes import count_recent_node_failures
+from orchestrator.features.findings.cluster.nodes import count_recent_unexplained_node_failures
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.workloads.memory import out_of_memory_findings
 from orchestrator.features.findings.workloads.services import service_findings
@@ -91,10 +91,10 @@ def test_a_node_that_comes_and_goes_is_unstable() -> None:
     for seconds_ago in (9000, 800, 400):
         lose(seconds_ago)
     lose(100, cause="shut_down")
-    assert count_recent_node_failures(history, NOW) == {"w1": 2}
+    assert count_recent_unexplained_node_failures(history, NOW) == {"w1": 2}
     lose(10)
     observed = managers("m1", "m2", "m3")
-    observed = Observed(observed.consensus, losses=count_recent_node_failures(history, NOW))
+    observed = Observed(observed.consensus, losses=count_recent_unexplained_node_failures(history, NOW))
     assert kinds(all_findings(swarm(*three(), node("w1")), observed, NOW)) == ["warning w1 unstable"]
 
 
@@ -227,7 +227,9 @@ def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named
         lost.status.state = types.NODE_STATE_DOWN
         snapshot = Snapshot().with_changes([Create(lost), Create(db)])
         data = types.SlotData(name="rows", node_id=lost.id)
-        snapshot = snapshot.with_changes([Create(pending(status_for_slot_data(snapshot, data, "is not ready")))])
+        snapshot = snapshot.with_changes(
+            [Create(pending(status_for_unreachable_slot_data(snapshot, data, "is not ready")))]
+        )
         (found,) = service_findings(snapshot, NOW)
         return found
 
@@ -245,7 +247,7 @@ def test_a_conflict_of_a_volume_is_described_once() -> None:
     for each in nodes[:2]:
         each.description.used_volumes.add(name="rows", used_at=timestamp(NOW - 60))
     db = service(volume="rows")
-    waiting = pending(why_volume_state_is_unknown(Snapshot().with_changes(list(map(Create, [*nodes, rows]))), [rows]))
+    waiting = pending(why_newest_files_are_unknown(Snapshot().with_changes(list(map(Create, [*nodes, rows]))), [rows]))
     snapshot = Snapshot().with_changes(list(map(Create, [*nodes, rows, db, waiting])))
     of_db, of_rows = *service_findings(snapshot, NOW), *volume_findings(snapshot, NOW)
     assert of_rows.kind == "contents-conflict" and "swarmctl volume promote" in of_rows.advice

@@ -11,7 +11,7 @@ import requests
 import tldextract
 from swarm.v1.acme_pb2 import AcmeJob
 
-from orchestrator.features.https.client.dns_provider import update_addresses
+from orchestrator.features.https.client.dns_provider import update_address_records
 from orchestrator.features.https.client.problems import DomainProblem
 
 ZONE, SHOP = "example.com", "shop.example.com"
@@ -32,7 +32,7 @@ class Zone:
         job = AcmeJob(dns_settings=f"provider={self.provider}\nauth_token=sesame".encode())
         job.records.healthy.extend(healthy)
         job.records.unwanted.extend(set(HOSTS) - set(healthy))
-        update_addresses(job, self.name)
+        update_address_records(job, self.name)
 
     def request(self, method: str, url: str, params: Json, data: str | None, **_: object) -> Mock:
         if method == "DELETE":

@@ -180,7 +180,7 @@ async def test_a_webhook_needs_its_team(api: Api) -> None:
 
 async def test_a_swarm_without_a_leader_says_so_once(api: Api) -> None:
     async def watch() -> None:
-        await api.notifier.watch_leader("m1")
+        await api.notifier.report_leader_loss_and_return("m1")
 
     assert await run_for(api, 500, watch) == []
     api.log.lose_leadership()

@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Stack
 
-from orchestrator.core.controllers.planned_times import MAX_PERIODS, next_planned_time, record_run
+from orchestrator.core.controllers.planned_times import MAX_PERIODS, next_cron_time_not_yet_run, record_run
 from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.store.snapshot import Stamp, apply_changes
@@ -152,8 +152,8 @@ def test_a_job_continues_and_later_skips_the_times_for_which_it_ran_too_early() 
     service.schedule_status.decided_until.CopyFrom(timestamp(AHEAD + 2 * MINUTE))
     after = corrected(swarm(service))
     service = after.services["j"]
-    assert next_planned_time(service, seconds_of(service.schedule_status.decided_until)) == NOW + MINUTE
-    assert next_planned_time(service, AHEAD - 1) == AHEAD + 3 * MINUTE
+    assert next_cron_time_not_yet_run(service, seconds_of(service.schedule_status.decided_until)) == NOW + MINUTE
+    assert next_cron_time_not_yet_run(service, AHEAD - 1) == AHEAD + 3 * MINUTE
     assert not list(future_date_findings(after, NOW))
     assert [each.kind for each in future_date_findings(after, AHEAD - 1)] == ["runs-ahead"]
 
@@ -163,5 +163,5 @@ def test_many_missed_runs_neither_grow_the_record_nor_close_the_gap() -> None:
     for planned in times:
         record_run(service, planned)
     assert len(service.schedule_status.ran) == MAX_PERIODS
-    assert next_planned_time(service, NOW) == NOW + MINUTE
-    assert all(next_planned_time(service, planned - 1) > planned for planned in times)
+    assert next_cron_time_not_yet_run(service, NOW) == NOW + MINUTE
+    assert all(next_cron_time_not_yet_run(service, planned - 1) > planned for planned in times)

@@ -9,7 +9,7 @@ from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.stacks_pb2 import Release, Stack, StackRequest
 from swarm.v1.types_pb2 import Cluster, Service
 
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.features.delivery.releases.contents import capture_stack
@@ -56,7 +56,10 @@ def test_a_push_keeps_its_state(deployment: dict, records: list[Release], stage:
     request = StackRequest(number=1, trigger=StackRequest.TRIGGER_PUSH, user="git:shop", commit="c1")
     stack = [Stack(id="k", spec={"name": "shop"}, requests=[request])] if has_request else []
     snapshot = migrated(followed(**deployment), *stack, *records)
-    (request,), (after,) = stack_named(snapshot, "shop").requests, snapshot.table(kinds.SOURCE)["s"].status.deployments
+    (request,), (after,) = (
+        stored_stack_or_empty(snapshot, "shop").requests,
+        snapshot.table(kinds.SOURCE)["s"].status.deployments,
+    )
     assert (stage_of(request), request.attempts) == (stage, 1)
     assert (after.request, after.state, after.error) == (1, deployment["state"], deployment.get("error", ""))
 
@@ -74,6 +77,6 @@ def test_an_image_update_does_not_undo_a_release_that_served_during_its_rehearsa
     contents = {"services": [web.spec]}
     served = [release(stacks.RELEASE_STATE_SERVED, number + 1, contents=contents) for number in range(releases)]
     snapshot = migrated(web, stack, *served, release(stacks.RELEASE_STATE_PENDING, 0, request=1, rehearsal=REHEARSAL))
-    (request,) = stack_named(snapshot, "shop").requests
+    (request,) = stored_stack_or_empty(snapshot, "shop").requests
     assert stage_of(request) == "rehearsing" and request.base
     assert services_changed_since_request(snapshot, request, capture_stack(snapshot, "shop"), prune=False) == changed

@@ -7,7 +7,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.specs.gaps import gaps_of
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.features.findings.stacks.gaps import ignored_protection_findings
+from orchestrator.features.findings.stacks.gaps import ignored_security_setting_findings
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
@@ -248,7 +248,9 @@ def test_a_guard_that_an_unset_variable_left_blank_is_refused(guard: str) -> Non
 
 def test_status_reports_a_gap_until_the_files_are_corrected() -> None:
     def problems(stack: Stack) -> list[str]:
-        return [each.problem for each in ignored_protection_findings(world(Service(id="p", spec=stack.services[0])))]
+        return [
+            each.problem for each in ignored_security_setting_findings(world(Service(id="p", spec=stack.services[0])))
+        ]
 
     earlier = deploy(ingress())
     running = deploy(ingress(INTERNAL), earlier)

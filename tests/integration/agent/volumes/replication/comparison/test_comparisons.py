@@ -60,7 +60,7 @@ async def test_a_flipped_bit_is_repaired_and_the_copys_version_is_kept(pair: Pai
         (aside,) = pair.n2.set_aside()
         assert files_of(aside) == {"base/table": damaged}
         assert (result.found, result.differing, result.example) == (1, 0, "base/table")
-        assert [each.name for each in pair.n2.store.data_volumes() if each.differing_files] == [aside.name]
+        assert [each.name for each in pair.n2.store.named_data_volumes() if each.differing_files] == [aside.name]
 
 
 async def test_a_difference_is_reported_until_it_is_repaired(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ from swarm.v1.control_pb2_grpc import ControlStub
 
 from orchestrator.cli.commands.stack import images
 from orchestrator.cli.formatting import output
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.store import Update, copy_of
 from tests.support.cli.releases import COMPOSE, SECOND, Swarm, swarm
 from tests.support.waiting import eventually
@@ -124,7 +124,7 @@ def test_a_diff_shows_the_policy_and_a_rollback_keeps_it(swarm: Swarm) -> None:
 def test_the_schedule_of_the_proof_comes_and_goes_with_the_file(swarm: Swarm) -> None:
     def schedule_after(text: str, flags: str = "") -> str:
         swarm.deploy(text, f"--detach {flags}")
-        return stack_named(swarm.api.snapshot, "s").scheduled.cron
+        return stored_stack_or_empty(swarm.api.snapshot, "s").scheduled.cron
 
     plain = WITH_DATA.replace("'web:1'", "'web:1', x-clone: {restore: [restore]}")
     daily = plain + "x-release: {prove-backups: '@daily'}"

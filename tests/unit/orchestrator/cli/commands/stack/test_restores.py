@@ -16,7 +16,7 @@ from swarm.v1.stacks_pb2 import StackRestore
 from swarm.v1.system_pb2 import PortConflictsResponse
 
 from orchestrator.backups import restores
-from orchestrator.core.queries.clones import stack_named
+from orchestrator.core.queries.clones import stored_stack_or_empty
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from tests.support.cli.releases import COMPOSE, SilentAgent, Swarm, swarm
 from tests.support.cli.signed_images import CREATE, Agent, agent, digest_of
@@ -57,7 +57,7 @@ def assert_refused(swarm: Swarm, request: RestoreStackRequest, kind: type[SwarmE
         plan(swarm, request)
     with pytest.raises(kind, match=said):
         swarm.served.call("RestoreStack", request)
-    assert not stack_named(swarm.api.snapshot, "s").restore.id
+    assert not stored_stack_or_empty(swarm.api.snapshot, "s").restore.id
     request.keeps_release = True
     assert not plan(swarm, request).release
 
@@ -173,9 +173,9 @@ def test_the_leader_checks_again_when_the_backups_have_arrived(swarm: Swarm, mon
     swarm.run(f"{CREATE} other --publish 8080:80 app:1")
     leading = swarm.served.run(lead())
     try:
-        eventually(lambda: stack_named(swarm.api.snapshot, "s").restore.error)
+        eventually(lambda: stored_stack_or_empty(swarm.api.snapshot, "s").restore.error)
     finally:
         swarm.served.run(cancel_and_wait(leading))
-    restore = stack_named(swarm.api.snapshot, "s").restore
+    restore = stored_stack_or_empty(swarm.api.snapshot, "s").restore
     assert restore.stage == StackRestore.STAGE_FETCHING and "port 8080/tcp" in restore.error
     assert not any(service.stopped for service in swarm.api.snapshot.services)

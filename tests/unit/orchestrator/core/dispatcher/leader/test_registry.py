@@ -71,7 +71,7 @@ def test_sessions_of_a_lost_manager_no_longer_count() -> None:
     registry = SessionRegistry()
     mine = claim("s1", "a", 1, via="m1")
     registry.choose_active_session(mine)
-    assert registry.end_sessions_of_manager("m1") == [mine]
+    assert registry.deactivate_sessions_of_manager("m1") == [mine]
     assert registry.active_session("n1") is None
     assert not any(map(registry.active_session, registry.known_nodes()))
     assert registry.choose_active_session(claim("s2", "a", 1, via="m2")).loser is None

@@ -10,7 +10,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.sessions import statuses
-from orchestrator.core.dispatcher.sessions.reports import check_hello
+from orchestrator.core.dispatcher.sessions.reports import shorten_and_check_hello
 from orchestrator.core.dispatcher.sessions.statuses import StatusQueue, status_changes
 from orchestrator.core.store import Create, SetTaskStatus
 from tests.support.managers.dispatcher_worlds import World, task
@@ -122,16 +122,16 @@ def hello(boot_id: str = "b", **description: Any) -> dispatcher.SessionHello:
 )
 def test_a_hello_that_makes_no_sense_is_refused(said: dispatcher.SessionHello, problem: str) -> None:
     with pytest.raises(InvalidArgument, match=problem):
-        check_hello(said)
+        shorten_and_check_hello(said)
 
 
 def test_what_honest_agents_say_is_taken() -> None:
-    check_hello(hello(hostname="h1", address="10.0.0.1"))
-    check_hello(hello(hostname="h1", address="fd00::1"))
-    check_hello(
+    shorten_and_check_hello(hello(hostname="h1", address="10.0.0.1"))
+    shorten_and_check_hello(hello(hostname="h1", address="fd00::1"))
+    shorten_and_check_hello(
         hello(hostname="büro-東京", kernel="6.1.0-18-amd64", engine_labels={"owner": "Zoë 👩\u200d💻", "empty": ""})
     )
-    check_hello(hello())
+    shorten_and_check_hello(hello())
 
 
 def test_a_full_queue_refuses() -> None:

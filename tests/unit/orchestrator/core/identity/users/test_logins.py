@@ -61,7 +61,7 @@ async def test_no_use_extends_a_token_or_the_link_of_a_limited_session(api: Api)
 async def test_a_revocation_that_missed_a_new_link_is_decided_again(api: Api) -> None:
     token = await issue(api, Credential.SESSION, DAY)
     _, session = credentials.verify_token(api.snapshot, token, 0)
-    await api.transactions.commit([credentials.guard_against_revocation(api.snapshot, session.id, 0)])
+    await api.transactions.commit([credentials.change_that_fails_if_session_ends(api.snapshot, session.id, 0)])
     with pytest.raises(Conflict):
         await api.transactions.commit([credentials.end(session)])
 
@@ -72,7 +72,7 @@ async def test_a_session_that_was_revoked_meanwhile_makes_no_link(api: Api) -> N
     await api.transactions.commit([credentials.end(session)])
     for session_id in (session.id, "removed"):
         with pytest.raises(Unauthenticated, match="your session has ended; ask an administrator"):
-            credentials.guard_against_revocation(api.snapshot, session_id, 0)
+            credentials.change_that_fails_if_session_ends(api.snapshot, session_id, 0)
 
 
 async def test_credentials_do_not_pile_up(api: Api) -> None:

@@ -74,8 +74,8 @@ def test_a_follower_refuses_reads() -> None:
 def test_a_confirmed_read_waits_until_its_commit_index_is_applied() -> None:
     reads, answers = PendingReads(), []
     reads.add(answers.append)
-    reads.request_confirmation(next_sequence=1, commit_index=7)
-    reads.answer_confirmed(proven_sequence=1, applied_index=6)
+    reads.assign_sequence_to_new_reads(next_sequence=1, commit_index=7)
+    reads.answer_confirmed_reads(proven_sequence=1, applied_index=6)
     assert answers == []
-    reads.answer_confirmed(proven_sequence=1, applied_index=7)
+    reads.answer_confirmed_reads(proven_sequence=1, applied_index=7)
     assert answers == [7]

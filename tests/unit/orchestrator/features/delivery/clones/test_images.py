@@ -12,7 +12,7 @@ from orchestrator.features.delivery.clones.images import (
     next_image_removals,
     record_built_images,
 )
-from orchestrator.features.delivery.clones.removal import down_nodes_with_data
+from orchestrator.features.delivery.clones.removal import down_nodes_blocking_removal
 
 OWN, OTHER = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 TAG, PIN = "docker.io/library/app:pr", f"docker.io/library/app@{OWN}"
@@ -75,4 +75,4 @@ def test_the_stack_waits_for_a_node_that_went_down_while_it_existed() -> None:
     nodes = (
         types.Node(id=f"n{at}", status={"state": types.NODE_STATE_DOWN, "since": timestamp(at)}) for at in (50, 150)
     )
-    assert [node.id for node in down_nodes_with_data(swarm(*nodes), stack)] == ["n150"]
+    assert [node.id for node in down_nodes_blocking_removal(swarm(*nodes), stack)] == ["n150"]

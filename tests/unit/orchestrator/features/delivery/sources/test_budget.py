@@ -11,7 +11,7 @@ from swarm.v1.sources_pb2 import Source
 
 from orchestrator.core.store import Create, Store
 from orchestrator.features.delivery.sources import budget
-from orchestrator.features.delivery.sources.budget import Workspaces
+from orchestrator.features.delivery.sources.budget import WorkspaceCache
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from tests.support.waiting import idle
 
@@ -19,15 +19,15 @@ UNIT = 64 << 10  # bytes; a multiple of any disk's block
 
 
 @pytest.fixture
-def kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Workspaces:
+def kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> WorkspaceCache:
     store = Store()
     snapshot = store.snapshot().with_changes([Create(Source(id=name, spec={"name": name})) for name in "abcxyz"])
     monkeypatch.setattr(store, "snapshot", lambda: snapshot)
-    return Workspaces(store, tmp_path)
+    return WorkspaceCache(store, tmp_path)
 
 
 @pytest.fixture(autouse=True)
-async def leading(kept: Workspaces) -> AsyncIterator[asyncio.Task[None]]:
+async def leading(kept: WorkspaceCache) -> AsyncIterator[asyncio.Task[None]]:
     task = asyncio.create_task(kept.run())
     await idle()
     yield task
@@ -38,14 +38,14 @@ def write(workspace: SourceWorkspace, text: str) -> None:
     os.write(workspace.image, text.encode() * UNIT)
 
 
-def fill(kept: Workspaces, sources: str) -> None:
+def fill(kept: WorkspaceCache, sources: str) -> None:
     for seconds, name in enumerate(sources):
         with kept.borrow_workspace(name) as workspace:
             write(workspace, name)
             os.utime(workspace.image, (seconds, seconds))
 
 
-def contents(kept: Workspaces, source: str) -> str:
+def contents(kept: WorkspaceCache, source: str) -> str:
     with kept.borrow_workspace(source) as workspace:
         return os.pread(workspace.image, 1, 0).decode()
 
@@ -57,7 +57,7 @@ async def test_existing_sources_with_the_newest_commits_keep_their_workspaces(ke
     assert [contents(kept, name) for name in "abcd"] == ["", "b", "c", ""]
 
 
-async def test_nothing_stays_after_a_lost_leadership(kept: Workspaces, leading, tmp_path: Path) -> None:
+async def test_nothing_stays_after_a_lost_leadership(kept: WorkspaceCache, leading, tmp_path: Path) -> None:
     fill(kept, "ab")
     with kept.borrow_workspace("a"):
         await cancel_and_wait(leading)

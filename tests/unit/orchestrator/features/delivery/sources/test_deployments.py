@@ -18,11 +18,11 @@ from orchestrator.core.store import Change, Create, Store, Update, copy_of, kind
 from orchestrator.core.store.audit import AuditLog
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.features.delivery.releases.beginning import SubmittedRelease
-from orchestrator.features.delivery.releases.history import forget_stack, remove_unused_files_and_stacks
+from orchestrator.features.delivery.releases.history import forget_stack, remove_unused_files_and_stack_records
 from orchestrator.features.delivery.requests.deploying import store_request
 from orchestrator.features.delivery.requests.history import describe_requests
 from orchestrator.features.delivery.requests.ledger import RequestLedger
-from orchestrator.features.delivery.requests.pushes import record_rollback
+from orchestrator.features.delivery.requests.pushes import pause_source_and_record_rollback
 from orchestrator.features.delivery.requests.states import RULES, move_to_next_stage
 from orchestrator.features.delivery.sources import deployments
 from orchestrator.features.delivery.sources.repository import PollResult
@@ -183,7 +183,7 @@ def test_a_rollback_pauses_and_bans_only_what_it_undoes(shop: Followed) -> None:
     assert shop.poll("c3", "third")
     shop.release(stacks.RELEASE_STATE_UPDATING, user="ann", restores=1)
     with shop.ledger() as ledger:
-        record_rollback(ledger.source, 1)
+        pause_source_and_record_rollback(ledger.source, 1)
     assert shop.findings() == ["paused"]
     assert (shop.poll("c2", "second"), shop.poll("c3", "third"), shop.poll("c4", "good")) == (False, True, True)
 
@@ -216,5 +216,5 @@ def test_only_a_user_ends_the_source_of_an_empty_stack(shop: Followed) -> None:
     snapshot = (
         Store().snapshot().with_changes([Create(shop.source), Create(stacks.Stack(id="k", spec={"name": "shop"}))])
     )
-    assert not remove_unused_files_and_stacks(snapshot, 0.0).changes
+    assert not remove_unused_files_and_stack_records(snapshot, 0.0).changes
     assert not snapshot.with_changes(forget_stack(snapshot, "shop")).table(kinds.SOURCE).by_name("shop")

@@ -13,7 +13,7 @@ from swarm.v1.overview_pb2 import GetStatusResponse
 from orchestrator.cli.commands.swarm import upgrade
 from orchestrator.core.store import Create
 from orchestrator.features.findings.finding import ExpressionResult, finding
-from orchestrator.features.findings.workloads.alerts import alert_findings
+from orchestrator.features.findings.workloads.alerts import alert_and_expression_findings
 from orchestrator.features.notifications.settling import problems_to_report
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.expression_watch import ExpressionWatch
@@ -42,7 +42,7 @@ async def watch_for(world: World, ask: Any, rounds: int) -> None:
 
 
 async def test_without_monitoring_a_note_says_that_alerts_have_no_effect() -> None:
-    (found,) = alert_findings((await world_of(alerting("shop"))).store.snapshot(), {})
+    (found,) = alert_and_expression_findings((await world_of(alerting("shop"))).store.snapshot(), {})
     assert found.note and found.problem == "has alerts without effect, because monitoring is off"
 
 
@@ -50,7 +50,9 @@ async def test_alerts_reach_the_webhook_but_neither_prometheus_nor_an_upgrade(mo
     world = await world_of(web := alerting("shop"), service(PROMETHEUS_SERVICE))
     snapshot = world.store.snapshot()
     found = list(
-        alert_findings(snapshot, {(web.id, f"alert-{name}"): ExpressionResult(firing_since=1) for name in "AB"})
+        alert_and_expression_findings(
+            snapshot, {(web.id, f"alert-{name}"): ExpressionResult(firing_since=1) for name in "AB"}
+        )
     )
     assert len(problems_to_report(found)) == 2
     found.append(finding("service", "db", "crashing", "crashes", "wait"))
