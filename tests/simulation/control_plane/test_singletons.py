@@ -142,7 +142,7 @@ def test_a_canary_is_refused_and_settings_without_their_effect_are_named() -> No
     assert update.warnings == [
         "service beat is a singleton, but still runs one task per replica; for one task in the whole swarm, give it one replica"
     ]
-    with pytest.raises(FailedPrecondition, match="a canary would run beside it"):
+    with pytest.raises(FailedPrecondition, match="a canary must not run beside its tasks"):
         turn_update_into_canary(
             world.snapshot, service, update.changes, UpdateServiceRequest(spec=spec, canary_tasks=1), world.now
         )

@@ -161,7 +161,7 @@ def test_a_restore_that_was_killed_is_repeated(tmp_path: Path, monkeypatch: pyte
         patched.setattr(recovery, "Journal", killed)
         with pytest.raises(KeyboardInterrupt):
             recovery.restore(saved, tmp_path / "raft", ME)
-    with pytest.raises(JournalDamaged, match="if a restore was interrupted, repeat it"):
+    with pytest.raises(JournalDamaged, match="was interrupted, restore it again"):
         started(LocalDirectory(tmp_path / "raft"), Log())
     (tmp_path / "raft").rename(tmp_path / "raft.replaced")
     recovery.restore(saved, tmp_path / "raft", ME)
