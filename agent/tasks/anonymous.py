@@ -110,7 +110,7 @@ class AnonymousVolumeScanner:
             self._ready_time = self._ready_time or 0.0
             self._was_interchangeable = OF_REPLICAS in self._certain_writes.values()
 
-    def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
+    def extended_status(self, status: types.TaskStatus) -> types.TaskStatus:
         """Returns a copy of the status that lists the task's anonymous volumes."""
         status = deepcopy(status)
         del status.anonymous_volumes[:]

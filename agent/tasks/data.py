@@ -63,7 +63,7 @@ class DataChangeTracker:
         self._has_only_added = False
         self._snapshot_problem = ""
 
-    def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
+    def extended_status(self, status: types.TaskStatus) -> types.TaskStatus:
         """Returns a copy of the status that says whether the task has only added files, and why a snapshot is missing."""
         status = deepcopy(status)
         status.has_only_added = self._has_only_added

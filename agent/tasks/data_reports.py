@@ -92,10 +92,10 @@ class TaskDataReporter:
         if task.is_interchangeable != self._worker.task.is_interchangeable:
             self._anonymous.request_scan()
 
-    def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
+    def extended_status(self, status: types.TaskStatus) -> types.TaskStatus:
         """Returns a copy of the status with all current facts about the task's data."""
-        status = self._snapshots.add_to_status(self._anonymous.add_to_status(self._writes.add_to_status(status)))
-        return status if self._upgrade is None else self._upgrade.add_to_status(status)
+        status = self._snapshots.extended_status(self._anonymous.extended_status(self._writes.extended_status(status)))
+        return status if self._upgrade is None else self._upgrade.extended_status(status)
 
     def close(self) -> None:
         self._writes.close()
@@ -167,7 +167,7 @@ class TaskDataReporter:
         worker = self._worker
         await self._resume_watching_writes()
         await self._writes.watch_and_report_changes(
-            lambda: worker.update_status(self._writes.add_to_status(worker.status), urgent=True)
+            lambda: worker.update_status(self._writes.extended_status(worker.status), urgent=True)
         )
 
     async def _resume_watching_writes(self) -> None:
@@ -181,7 +181,7 @@ class TaskDataReporter:
         await worker.until_running()
         await self._upgrade.watch_that_files_are_only_added()
         if worker.status.has_only_added:
-            await worker.update_status(self._upgrade.add_to_status(worker.status), urgent=True)
+            await worker.update_status(self._upgrade.extended_status(worker.status), urgent=True)
 
     async def _track_last_write_until_ready(self) -> None:
         """Records when the starting task last wrote data, because each write restarts its start timeout.
@@ -195,7 +195,7 @@ class TaskDataReporter:
     async def _scan_and_report_anonymous_volumes(self) -> None:
         worker = self._worker
         async for _ in self._anonymous.scan_repeatedly():
-            if (status := self._anonymous.add_to_status(worker.status)) != worker.status:
+            if (status := self._anonymous.extended_status(worker.status)) != worker.status:
                 await worker.update_status(status, urgent=True)
 
     async def _wait_and_record_ready_time(self) -> None:

@@ -2,13 +2,13 @@
 
 A *release* is one update of one or more services. An *application* is a service whose replicas can share their volumes.
 
-An application's volume gets a snapshot unless the copy would take too much time or disk space. An undeclared service (one
-that is not known to be a database or an application) gets snapshots only if it shares a volume and the disk has room. A failed
-snapshot never fails the task, and these snapshots are never restored automatically. All tasks of one release use the same
-timestamp in a snapshot's name, so only the first of them takes the snapshot.
+There are two kinds of volume snapshots, and the managers ask a task for at most one. The module `data` takes those that may be
+restored automatically. They are for databases, and for *undeclared* services (neither a known database nor an application) that
+share no volume.
 
-The module `data` takes the snapshots that may be restored automatically: those of databases, and of undeclared services that
-share no volume. The managers ask a task for at most one of the two kinds.
+This module takes the other kind, which is never restored automatically. An application gets one unless the copy would take too
+much time or disk space. An undeclared service that shares a volume gets one if the disk has room. A failed snapshot never fails
+the task. All tasks of one release use the same timestamp in a snapshot's name, so only the first of them takes the snapshot.
 """
 
 import asyncio
@@ -67,7 +67,7 @@ class ReleaseVolumeSnapshots:
             except (OSError, SwarmError) as error:
                 self._skip_snapshots(dict.fromkeys(self._volumes_awaiting_snapshot(), str(error)))
 
-    def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
+    def extended_status(self, status: types.TaskStatus) -> types.TaskStatus:
         """Returns a copy of the status that names the volume snapshots, and says why any is missing."""
         if not self._snapshots:
             return status

@@ -293,7 +293,7 @@ class TaskWorker:
             status.cause = types.TASK_CAUSE_HOST_RESTARTED
         if is_final(status.state):
             await self.data.check_and_preserve_data_at_exit(status)
-        status = self.data.add_to_status(status)
+        status = self.data.extended_status(status)
         if begins_to_run:
             status.start_seconds = self._checks.seconds_since_start()
             self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)

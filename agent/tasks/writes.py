@@ -89,7 +89,7 @@ class TaskWriteWatcher:
         self._shared.update(status.network_directories)
         self._named.update(status.written_volumes)
 
-    def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
+    def extended_status(self, status: types.TaskStatus) -> types.TaskStatus:
         """Returns a copy of the status that lists the directories and named volumes to which the task has written."""
         status = deepcopy(status)
         if self._has_directories_to_report_if_database() and self._facts().is_database:

@@ -319,7 +319,8 @@ def _tasks_of_vacant_slots(snapshot: Snapshot, service: Service, now: float, *, 
 def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutProgress:
     """The progress of a service's canary, the tasks that try out a new version beside the current one.
 
-    The canary has converged when its tasks have passed the monitor period, and no check of alerts is outstanding."""
+    The canary has converged when its tasks have passed the monitor period. If the service has alerts that can fail an update,
+    the managers must also have checked those."""
     name, progress = service.spec.name, RolloutProgress()
     state = canary_as_service(ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now))
     if state is None and has_completed_automatic_rollback(service):

@@ -125,7 +125,7 @@ class NodeRequirements:
         return (
             Reason.VERSION
             if is_old
-            else self._missing_key_reason(node, refusals) or self._missing_plugin_reason(node, refusals)
+            else self._missing_encryption_key_reason(node, refusals) or self._missing_plugin_reason(node, refusals)
         )
 
     def _missing_plugin_reason(self, node: Node, refusals: Refusals) -> Reason | None:
@@ -138,7 +138,7 @@ class NodeRequirements:
                 return Reason.PLUGIN
         return None
 
-    def _missing_key_reason(self, node: Node, refusals: Refusals) -> Reason | None:
+    def _missing_encryption_key_reason(self, node: Node, refusals: Refusals) -> Reason | None:
         if self.key is None or self.key.is_met_by(node):
             return None
         if error := node.description.mesh.error:

@@ -67,11 +67,11 @@ def _other_node_with_slot_files(
     and either is the only slot of its service that uses the volume, or has a host directory on `node`."""
     found = known_contents(snapshot, in_slot(source, task.service_name, task.slot))
     own = contents_on_node(found, node.id, own=True)
-    if own is not None and not own.is_empty and (is_new or own.is_standalone):
+    if own is not None and not own.is_empty and (is_new or own.is_unused_by_tasks):
         return ""  # a user has restored it there, or the slot has no contents of its own yet
     for other in (each for each in found if each.is_own and not each.is_empty and each.node_id != node.id):
         is_free = (
-            is_new and not other.is_standalone and not is_used_by_other_slot(snapshot, task, source, other.node_id)
+            is_new and not other.is_unused_by_tasks and not is_used_by_other_slot(snapshot, task, source, other.node_id)
         )
         if is_free or other.node_id == known_id:
             return other.node_id

@@ -211,7 +211,7 @@ class _SharingGroup:
 
     @cached_property
     def _revisions_by_volume(self) -> dict[str, list[tuple[str, set[str]]]]:
-        """For each volume, the ids of the revisions that mount it, each with all its volumes in this group."""
+        """Maps each volume to pairs: the id of a revision that mounts it, and the group's volumes that this revision mounts."""
         found = defaultdict(list)
         for id_, names, _ in (revision for each in self.services.values() for revision in each.revisions):
             for name in (mounted := names & self.volumes):

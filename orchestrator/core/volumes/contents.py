@@ -56,7 +56,7 @@ class VolumeContents:
         return self.used is not None and self.used.empty
 
     @property
-    def is_standalone(self) -> bool:
+    def is_unused_by_tasks(self) -> bool:
         """Whether only users or standalone containers have used this volume, and no task."""
         return self.used is not None and self.used.by_hand
 

@@ -27,7 +27,7 @@ def find_first_primary(snapshot: Snapshot, volume: Volume) -> str:
     node_id = _node_of_newest_task(snapshot, volume)
     if not found or any(each.node_id == node_id for each in current):
         return node_id
-    current = [each for each in current if not each.is_standalone] or current
+    current = [each for each in current if not each.is_unused_by_tasks] or current
     return current[0].node_id if len(current) == 1 else ""
 
 

@@ -218,7 +218,7 @@ def _has_unrelated_volumes_elsewhere(snapshot: Snapshot, name: str, node: Node) 
     others = (each for each in snapshot.nodes.with_volume(name) if each.id != node.id and each.id not in ignored)
     return any(
         has_unrelated_files(snapshot, name, other, node)
-        and not any(each.is_standalone for each in contents_reported_by(other, name))
+        and not any(each.is_unused_by_tasks for each in contents_reported_by(other, name))
         for other in others
     )
 

@@ -80,9 +80,9 @@ def _has_files_that_all_tasks_need(
         return False
     if is_superseded_volume(name) and not any(mounts_volume(each.spec.task, name) for each in users):
         return False  # a drain leaves it, and no task will wait for it
-    others = [each for each in found if each is not own and not each.is_empty and not each.is_standalone]
+    others = [each for each in found if each is not own and not each.is_empty and not each.is_unused_by_tasks]
     used_on = {id_ for service in users for id_ in nodes_last_using_volume(snapshot, service, name)}
-    if own.is_standalone:  # a user may have restored it there
+    if own.is_unused_by_tasks:  # a user may have restored it there
         return not others and used_on <= {node.id} and node.id not in nodes_never_given_volume(snapshot, name)
     is_newest = is_up_to_date(own, found) and any(
         versions.conflicts_with(each.contents, own.contents) for each in others

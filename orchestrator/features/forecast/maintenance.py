@@ -122,7 +122,7 @@ def _image_copy_shortages(snapshot: Snapshot, node: types.Node) -> Iterator[Shor
                 yield Shortage(
                     id=variant.image_id,
                     missing=missing,
-                    problem=f"image {name} is on too few nodes",
+                    problem=f"image {name} still has to be copied to other nodes",
                     involves_node=any(each.node_id == node.id and each.confirmed for each in variant.holders),
                 )
 

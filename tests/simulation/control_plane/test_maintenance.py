@@ -148,9 +148,12 @@ def test_a_drained_node_is_needed_until_others_have_its_copies_and_images() -> N
     world.commit("api", [Create(types.Image(id="sha256:1", names=[{"name": "app"}], variants=[variant]))])
     assert not state(world, holder).shortages
     drain(world, holder)
-    assert state(world, holder).remains == ["volume data has 0 of 1 copies", "image app is on too few nodes"]
+    assert state(world, holder).remains == [
+        "volume data has 0 of 1 copies",
+        "image app still has to be copied to other nodes",
+    ]
     world.run(70)
-    assert state(world, holder).remains == ["image app is on too few nodes"]
+    assert state(world, holder).remains == ["image app still has to be copied to other nodes"]
     world.commit("api", [Remove(kinds.NODE, holder)])
     assert not state(world, world.volume.home.node_id).shortages, "no wait brings a lost image back"
 

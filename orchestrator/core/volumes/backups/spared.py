@@ -31,10 +31,10 @@ def record_backup_for_verification(status: BackupStatus, interval: float, now: f
 
 
 def record_part_result_for_candidate(progress: ReadBack, before: ReadBack) -> None:
-    """Counts a part of the repository that was just read. After `PARTS` intact ones, the candidate backup is verified.
+    """Updates the candidate backup after one of the repository's `PARTS` portions has been checked for damage.
 
-    A damaged part resets the count, and drops the candidate. `progress` has the part's result already. `before` is the
-    progress when the reading began."""
+    The caller has set `progress.damage` already. Damage drops the candidate, and resets the count of intact portions. When all
+    are intact, the candidate is verified. `before` is the progress when this check began."""
     if progress.damage:
         _drop_candidate_and_reset_count(progress)
     elif progress.HasField("candidate_at") and progress.candidate_at == before.candidate_at:

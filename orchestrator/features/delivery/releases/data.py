@@ -164,12 +164,12 @@ def would_replace_starting_database(snapshot: Snapshot, stack: Stack, *, is_late
     return False
 
 
-def prevent_database_downgrades(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
+def prevent_databases_with_other_version(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
     """Edits the rollback's `stack` so that each database keeps the version that last ran on its data.
 
     An older version may be unable to read that data. Returns a warning for each such database, by service name."""
     warnings = {}
-    for spec, opened in _database_downgrades(snapshot, stack):
+    for spec, opened in _databases_with_other_version(snapshot, stack):
         spec.CopyFrom(with_task_spec_of(spec, opened))
         protect_used_objects_from_pruning(snapshot, stack, spec)
         warnings[spec.name] = (
@@ -217,10 +217,12 @@ def fallback_spec(snapshot: Snapshot, rollback: Release, entry: ReleasedService)
 
 
 def downgrade_warnings(snapshot: Snapshot, stack: Stack) -> list[str]:
-    return [downgrade_warning(spec) for spec, _ in _database_downgrades(snapshot, stack)]
+    return [downgrade_warning(spec) for spec, _ in _databases_with_other_version(snapshot, stack)]
 
 
-def _database_downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
+def _databases_with_other_version(
+    snapshot: Snapshot, stack: Stack
+) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
     """Finds the databases that `stack` would run with another version than the one that last ran on their data.
 
     Yields pairs: the spec in `stack`, and the spec of that last version."""

@@ -25,7 +25,7 @@ from orchestrator.features.delivery.releases.contents import by_name, capture_st
 from orchestrator.features.delivery.releases.crashes import is_watched_for_crashes, update_state_from_crashes
 from orchestrator.features.delivery.releases.data import (
     interrupted_jobs,
-    prevent_database_downgrades,
+    prevent_databases_with_other_version,
     would_replace_starting_database,
 )
 from orchestrator.features.delivery.releases.draft import DraftTransaction, ResourceStillHeld, TransactionFull
@@ -131,7 +131,7 @@ def _write_objects(history: ReleaseHistory, release: Release, now: float) -> lis
     is_held = _supersede_if_overridden(history, release, stack) or _check_and_record_wait_for_earlier_release(
         history, release
     )
-    if is_held or not _try_to_prevent_database_downgrades(history, release, stack, is_late=is_late):
+    if is_held or not _try_to_prevent_databases_with_other_version(history, release, stack, is_late=is_late):
         return []
     later = LaterEdits(snapshot, release, stack)
     stack = later.stack_with_edits()
@@ -228,7 +228,7 @@ def _order_jobs_last(steps: Sequence[Step]) -> list[Step]:
     return sorted(steps, key=lambda step: isinstance(step, Update) and step.kind == "service" and is_job(step.spec))
 
 
-def _try_to_prevent_database_downgrades(
+def _try_to_prevent_databases_with_other_version(
     history: ReleaseHistory, release: Release, stack: Stack, *, is_late: bool
 ) -> bool:
     """If the release rolls back a failed deployment, edits `stack` so that no database returns to an older version.
@@ -240,7 +240,7 @@ def _try_to_prevent_database_downgrades(
         return True
     if would_replace_starting_database(history.snapshot, stack, is_late=is_late):
         return False
-    if warnings := prevent_database_downgrades(history.snapshot, stack):
+    if warnings := prevent_databases_with_other_version(history.snapshot, stack):
         release.kept[:] = sorted({*release.kept, *warnings})
         release.warnings.extend(warnings.values())
         history.set_contents(release, stack)

@@ -26,6 +26,6 @@ async def test_a_directory_of_logs_on_a_file_server_is_reported_once_the_task_tu
     )
 
     await writes.start_watching(launch)
-    assert not writes.add_to_status(types.TaskStatus()).network_directories
+    assert not writes.extended_status(types.TaskStatus()).network_directories
     is_database = True
-    assert writes.add_to_status(types.TaskStatus()).network_directories == ["/nfs/kafka"]
+    assert writes.extended_status(types.TaskStatus()).network_directories == ["/nfs/kafka"]
