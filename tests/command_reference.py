@@ -3,6 +3,7 @@
 .venv/bin/python -m tests.command_reference
 """
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -45,6 +46,10 @@ from orchestrator.validation import clusters, files, networks
 DIRECTORY = Path(__file__).parents[1] / "docs/reference"
 GENERATED = "<!-- tests/command_reference.py writes this file -->\n"
 GENERATED_BELOW = "<!-- tests/command_reference.py writes everything below -->\n"
+FLAG = re.compile(r"(?<!\S)-[\w-]+")
+MIN_SHARED_FLAGS = 4  # fewer are not worth following a link
+
+type Row = tuple[str, str]  # an argument or a flag, and its explanation
 
 
 def _size(count: int) -> str:
@@ -144,12 +149,15 @@ def documents() -> dict[Path, str]:
 def _commands() -> Iterator[str]:
     yield "# Commands\n"
     yield "All commands with their arguments and flags, as `--help` shows them."
+    yield "A command without a usage line takes no arguments."
     yield "See also the [exit codes](scripts.md), the [limits](promises.md#limits),"
     yield "and [what differs from Docker](docker.md).\n"
     repeated = {f"swarmctl container {name}" for name in (*CONTAINER_COMMANDS, "ls")}  # the top level has them
+    tables: dict[str, list[Row]] = {}
     for context in walk(typer.main.get_command(app)):
         if context.command_path not in repeated:
-            yield from _section(context)
+            yield from _introduction(context)
+            yield from _parameters(context, tables)
 
 
 def _limits() -> Iterator[str]:
@@ -189,19 +197,39 @@ def _kubernetes_fields() -> Iterator[str]:
         yield ""
 
 
-def _section(context: Any) -> Iterator[str]:
+def _introduction(context: Any) -> Iterator[str]:
     command, parent = context.command, context.parent
     level = "##" if parent is None or parent.parent is None else "###"
-    below = getattr(command, "commands", {})
     yield f"{level} {context.command_path}\n"
     text = command.help.strip().removesuffix(".")
     yield f"{text}\n" if "Example: " in text.splitlines()[-1] else f"{text}.\n"  # users would paste the full stop
-    if not below:
-        yield f"`{' '.join([context.command_path, *command.collect_usage_pieces(context)])}`\n"
-    records = [record for parameter in command.params if (record := parameter.get_help_record(context))]
-    if records:
-        rows = [f"| `{_cell(name)}` | {_cell(explanation)} |" for name, explanation in records]
-        yield "\n".join(["| | |", "| --- | --- |", *rows, ""])
+    usage = command.collect_usage_pieces(context)
+    if not getattr(command, "commands", {}) and usage != ["[OPTIONS]"]:
+        yield f"`{' '.join([context.command_path, *usage])}`\n"
+
+
+def _parameters(context: Any, tables: dict[str, list[Row]]) -> Iterator[str]:
+    """The command's table, which is added to `tables`, and a link for the flags that an earlier table explains."""
+    rows = [row for parameter in context.command.params if (row := parameter.get_help_record(context))]
+    other, shared = _shared_flags(rows, tables)
+    own = tables[context.command_path] = [row for row in rows if row not in shared]
+    if own:
+        yield "| | |\n| --- | --- |"
+        yield from (f"| `{_cell(name)}` | {_cell(explanation)} |" for name, explanation in own)
+        yield ""
+    if shared:
+        flags = ", ".join(f"`{'/'.join(FLAG.findall(name))}`" for name, _ in shared)
+        yield f"Flags as in [{other}](#{other.replace(' ', '-')}): {flags}.\n"
+
+
+def _shared_flags(rows: list[Row], tables: dict[str, list[Row]]) -> tuple[str, list[Row]]:
+    """The command whose table has most of these flags word for word, and those flags, if they are at least half of all."""
+    flags = [row for row in rows if row[0].startswith("-")]
+    shared = {command: [row for row in flags if row in table] for command, table in tables.items()}
+    closest = max(shared, key=lambda command: len(shared[command]), default="")
+    if closest and len(shared[closest]) >= max(MIN_SHARED_FLAGS, len(flags) / 2):
+        return closest, shared[closest]
+    return "", []
 
 
 def _cell(text: str) -> str:

@@ -147,8 +147,9 @@ def flags_by_command(root: Path) -> dict[str, set[str]]:
     """All commands in the release's reference, with their short and long flags."""
     found, page = {}, (root / "docs/reference/commands.md").read_text()
     for name, text in re.findall(r"^#+ swarmctl ([\w -]+)\n(.*?)(?=^#|\Z)", page, re.MULTILINE | re.DOTALL):
-        cells = " ".join(re.findall(r"^\| `(-[^`]*)`", text, re.MULTILINE))
-        found[name] = set(re.findall(r"(?<!\S)--?\w[\w-]*", cells))
+        cells = re.findall(r"^\| `(-[^`]*)`", text, re.MULTILINE)
+        shared = re.findall(r"^Flags as in .*?: (.*)", text, re.MULTILINE)
+        found[name] = set(re.findall(r"(?<![^\s`/])--?\w[\w-]*", " ".join(cells + shared)))
     return found
 
 

@@ -13,6 +13,7 @@ import typer
 from tests import ROOT, command_reference
 from tests.support import postgres
 from tests.support.cli.parsing import parse
+from tests.support.compatibility.manual import flags_by_command
 from tests.support.manual import BLOCK, COMMENT, PRINTED_ADVICE, command_at
 
 DOCUMENTS = [
@@ -99,6 +100,16 @@ def test_the_commands_that_sentences_advise_have_their_flags() -> None:
 def test_the_reference_is_up_to_date() -> None:
     for path, text in command_reference.documents().items():
         assert path.read_text() == text, "run `.venv/bin/python -m tests.command_reference`"
+
+
+def test_the_reference_names_every_flag_under_its_command() -> None:
+    commands = flags_by_command(ROOT)
+    assert {"-q", "--stale"} <= commands["node ls"]
+    for name, flags in commands.items():
+        shown = [
+            each for each in command_at(*name.split()).params if each.param_type_name == "option" and not each.hidden
+        ]
+        assert flags == {flag for each in shown for flag in (*each.opts, *each.secondary_opts)}, name
 
 
 def anchors(document: Path) -> set[str]:
