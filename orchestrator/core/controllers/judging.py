@@ -35,7 +35,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_serving
 
 INTERVAL = 5.0  # seconds until the first check of a task, and between checks
-RECENT = 2.0  # seconds that count as "now"
+RECENT = 2.0  # seconds; the newest requests within this period show whether a failure continues
 BEFORE = 10.0  # seconds before the new tasks started, in which the old ones may have begun to fail
 SUSPICIOUS = 0.25  # share of errors; one error in a handful of requests delays no update
 EXTENSION = VERDICT_TIMEOUT - 2.0  # seconds that suspects are watched longer; the rest is for storing the verdict

@@ -95,5 +95,5 @@ def _usage_of_non_image_limits(snapshot: Snapshot, now: float) -> Iterator[Limit
     for node in sorted(snapshot.nodes, key=node_name):
         if not reports.is_cut(node.description):  # a truncated report has a finding of its own
             name, size = node_name(node), reports.lasting_bytes(node.description)
-            what = f"bytes in the report of node {name}"
+            what = f"bytes in the list of volumes and labels that node {name} sends to the managers"
             yield LimitUsage(f"report/{name}", what, size, reports.MAX_DESCRIPTION_BYTES, reports.SHORTEN)

@@ -33,7 +33,7 @@ from orchestrator.core.volumes.backups.sets import backup_groups, last_complete_
 from orchestrator.features.findings.causes import cause, caused_by
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Kind, finding
 
-LATE = 3600.0  # seconds after its planned time at which a backup counts as missing
+LATE = 3600.0  # seconds after its planned time at which a backup is reported as missing
 
 
 def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
