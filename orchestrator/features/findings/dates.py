@@ -56,7 +56,7 @@ class FindingDates:
                 self._written = dates
             except OSError as error:
                 log.warning(
-                    "cannot save when each problem began, so `swarmctl status` may show later times after a restart: %s",
+                    "cannot save when each problem began, so the status may show later times after a restart: %s",
                     error,
                 )
 
@@ -67,7 +67,5 @@ def _read_dates(file: Path) -> dict[Key, float]:
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, TypeError) as error:
-        log.warning(
-            "cannot read from %s when each problem began, so `swarmctl status` may show later times: %s", file, error
-        )
+        log.warning("cannot read from %s when each problem began, so the status may show later times: %s", file, error)
         return {}

@@ -16,6 +16,8 @@ from swarm.identity.peers import Peer, Role, TlsFiles
 from swarm.rpc.channels import open_channel
 from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import GetStatusRequest, GetStatusResponse
+from swarm.v1.overview_pb2_grpc import OverviewStub
 from swarm.v1.sources_pb2 import SourceSpec
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.users_pb2 import Credential
@@ -113,7 +115,8 @@ def request_for(method: str, kind: str) -> bytes:
         "options": {"tags": [IMAGE]},
         "spec": packed(specs.get(kind, types.FileSpec)(name=NAME)) if kind else {"name": NAME},
     }
-    known = () if method in ALL_CLOSED or method.endswith("/GetForecast") else message.DESCRIPTOR.fields_by_name
+    is_about_swarm = method.endswith(("/GetForecast", "/GetStatus"))
+    known = () if method in ALL_CLOSED or is_about_swarm else message.DESCRIPTOR.fields_by_name
     return message(**{key: value for key, value in wanted.items() if key in known}).SerializeToString()
 
 
@@ -172,6 +175,17 @@ async def test_a_member_neither_sees_nor_changes_the_things_of_another_team(worl
             answer = re.sub(rb"(?s)-----BEGIN.*-----END", b"", answer)  # noqa: PLW2901
             assert status == "OK" and not TRACES.search(answer) and service_id not in answer, about
             assert method in paths(HARMLESS) or TRACES.search(seen) or service_id in seen, about
+
+
+async def test_the_status_of_another_teams_service_is_not_found(world: World) -> None:
+    async def status_for(user: str) -> GetStatusResponse:
+        tls = member_certificate(world.authority, user)
+        async with open_channel(f"127.0.0.1:{world.ports['manager']}", tls, MANAGER_TLS_NAME) as channel:
+            return await OverviewStub(channel).GetStatus(GetStatusRequest(reference=NAME), timeout=60)
+
+    assert (await status_for("eve")).service == NAME
+    with pytest.raises(grpc.aio.AioRpcError, match="NOT_FOUND"):
+        await status_for("bob")
 
 
 async def test_the_port_of_docker_is_closed_to_members(world: World) -> None:

@@ -122,7 +122,7 @@ def test_the_quotes_of_a_password_stay_because_older_repositories_need_them() ->
     plain, quoted = (types.FileSpec(name="vault", data=b"RESTIC_PASSWORD=" + text) for text in (b"a", b'"a"'))
     snapshot = world().with_changes([Create(data)])
     check_secret_still_opens_backups(snapshot, plain, quoted)
-    with pytest.raises(FailedPrecondition, match="The quotes"):
+    with pytest.raises(FailedPrecondition, match="Any quotes"):
         check_secret_still_opens_backups(snapshot, quoted, plain)
 
 

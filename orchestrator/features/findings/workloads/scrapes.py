@@ -65,7 +65,7 @@ def _missing_scrape_target_finding(service: types.Service, seen: UnscrapedServic
         "service",
         service.spec.name,
         "not-scraped",
-        f"{state}: Prometheus has the settings of an earlier swarmctl version, or someone has edited them",
+        f"{state}: Prometheus has the settings from before an upgrade of the swarm, or someone has edited them",
         "an administrator can reset them with this command and the same flags as before: "
         + swarmctl("monitoring enable"),
         severity=NOTE if seen.is_direct else WARNING,

@@ -33,7 +33,7 @@ def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> N
     printed = swarm.deploy(SECOND.replace("web:1", "bad"), code=7)
     assert printed.count("Error:") == 1 and "back: s_web.1: it is bad" in printed and "runs release 1 again" in printed
     for line in ("service rollback -q s_web", "service rollback -q s_worker", "stack rollback -q s"):
-        assert "already; --to chooses" in swarm.run(line)
+        assert "; --to chooses" in swarm.run(line)
     assert swarm.deploy(COMPOSE).splitlines() == ["Service s_worker is up to date", "Service s_web is up to date"]
     assert swarm.history()[:2] == ["3|current|back to 1", "2|rolled back|web, worker, config site"]
     assert f"app:2@{DIGEST[7:14]}" in swarm.run("stack history s")

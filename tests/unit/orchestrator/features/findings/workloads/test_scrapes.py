@@ -56,7 +56,7 @@ async def test_a_prometheus_with_earlier_settings_is_named() -> None:
     snapshot = (await labelled()).store.snapshot()
     for rows, expected in (((), WARNING), ((DIRECT,), NOTE)):
         ((severity, problem),) = findings(snapshot, *rows)
-        assert severity == expected and "settings of an earlier release" in problem
+        assert severity == expected and "settings from before an upgrade" in problem
     assert not findings((await labelled(state=types.TASK_STATE_STARTING)).store.snapshot())
 
 
