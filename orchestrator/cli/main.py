@@ -373,7 +373,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "watch": CommandEntry(".system.watch:watch", "Show the swarm live in this terminal"),
     "events": CommandEntry(".system.events:events", "Show what happened in the swarm"),
     "audit": CommandEntry(".system.audit:audit", "Show who did what in the swarm"),
-    "dashboard": CommandEntry(".system.dashboard:dashboard", "Serve the web console on this machine, for you alone"),
+    "dashboard": CommandEntry(".system.dashboard:dashboard", "Show the web console in your own browser"),
     "docker-api": CommandEntry(".system.docker_api:docker_api", "Let Docker's own clients manage the swarm"),
     "doctor": CommandEntry(".system.doctor:doctor", "Check the hosts and their network for problems"),
     "lab": CommandEntry(".lab:app", "A whole swarm on this machine, each host a network namespace"),
