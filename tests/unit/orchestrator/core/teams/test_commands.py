@@ -31,7 +31,8 @@ def test_no_team_gets_the_name_of_an_image_that_others_pull(swarm: Swarm) -> Non
     for name, image in images.items():
         swarm.run("admin", f"service create --detach --name {name} {image}")
     for line in ("create grafana", "create ops --prefix grafana", "update shop --prefix-add grafana"):
-        assert 'the image "grafana/grafana", which service "charts" runs' in swarm.refused("admin", f"team {line}")
+        refusal = swarm.refused("admin", f"team {line}")
+        assert '"grafana/grafana", so its members could replace the image of service "charts"' in refusal
     for name in ("redis", "prom", "acme"):
         swarm.run("admin", f"team create {name}")
 
