@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 import grpc
+from swarm.basics.clock import seconds_of
 from swarm.basics.names import AGENT_PORT
 from swarm.identity.peers import TlsMaterial
 from swarm.network.addresses import join_address
@@ -30,6 +31,13 @@ class _Open:
     address: str
     tls: TlsMaterial
     channel: grpc.aio.Channel
+    peer_since: float
+
+    def missed_return_of_peer(self, peer_since: float) -> bool:
+        """Whether the peer has returned since the channel was opened, but the channel has not reconnected yet.
+
+        gRPC would fail each call with its last error, until its next attempt."""
+        return peer_since != self.peer_since and self.channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
 
 
 class PeerChannels:
@@ -53,19 +61,20 @@ class PeerChannels:
         self._closing: set[asyncio.Task[None]] = set()
 
     def to(
-        self, address: str, expected_name: str, daemon: str = "manager", *, patient: bool = False
+        self, address: str, expected_name: str, daemon: str = "manager", *, patient: bool = False, since: float = 0.0
     ) -> grpc.aio.Channel:
         """The channel to the peer at `address` (HOST:PORT). The peer's certificate must have the name `expected_name`.
 
-        The daemons of one node share that name. Transfers share a second connection, which is `patient`."""
+        The daemons of one node share that name. Transfers share a second connection, which is `patient`.
+        `since` is the time at which the peer last went down or came up, if that is known."""
         tls, key = self._tls(), (expected_name, daemon, patient)
         known = self._open.pop(key, None)
-        if known is not None and (known.address != address or known.tls != tls):
+        if known is not None and (known.address != address or known.tls != tls or known.missed_return_of_peer(since)):
             self._retire(known, self._closing_grace)
             known = None
         if known is None:
             options = {"grpc.client_idle_timeout_ms": 1000 * IDLE}
-            known = _Open(address, tls, open_channel(address, tls, expected_name, options, patient=patient))
+            known = _Open(address, tls, open_channel(address, tls, expected_name, options, patient=patient), since)
         self._open[key] = known
         if len(self._open) > self._max_channels:
             self._retire(self._open.pop(next(iter(self._open))), math.inf)
@@ -80,7 +89,8 @@ class PeerChannels:
 
     def to_agent(self, node: types_pb2.Node, *, patient: bool = False) -> grpc.aio.Channel:
         """The channel to a node's agent."""
-        return self.to(_NOWHERE if self._is_barred(node) else agent_address(node), node.id, "agent", patient=patient)
+        address = _NOWHERE if self._is_barred(node) else agent_address(node)
+        return self.to(address, node.id, "agent", patient=patient, since=seconds_of(node.status.since))
 
     def _retire(self, old: _Open, grace: float) -> None:
         closing = asyncio.get_running_loop().create_task(old.channel.close(grace))

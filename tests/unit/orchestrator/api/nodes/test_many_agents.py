@@ -1,6 +1,7 @@
 """Commands that ask thousands of nodes."""
 
 import asyncio
+import socket
 
 import grpc
 import pytest
@@ -79,6 +80,28 @@ async def test_a_node_whose_connection_was_replaced_between_two_calls_does_not_a
     await channel.close()
     with pytest.raises(Unavailable, match="was replaced"):
         await call_agent(node, lambda _: ask(b""), Unavailable)
+
+
+async def test_the_first_call_reaches_a_node_that_has_returned(monkeypatch):
+    backoff = [("grpc.initial_reconnect_backoff_ms", 60_000), ("grpc.use_local_subchannel_pool", 1)]
+    monkeypatch.setattr(channels, "open_channel", lambda address, *_, **__: grpc.aio.insecure_channel(address, backoff))
+    server, peers = grpc.aio.server(), channels.PeerChannels(lambda: TlsMaterial(b"", b"", b""))
+
+    def ask():
+        return peers.to_agent(node).unary_unary("/Agent/Ask")(b"", timeout=60).code()
+
+    try:
+        with socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            node = Node(id="w1", description={"address": "127.0.0.1", "agent_port": closed.getsockname()[1]})
+            assert await ask() == grpc.StatusCode.UNAVAILABLE
+        server.add_insecure_port(channels.agent_address(node))
+        await server.start()
+        node.status.since.seconds = 1
+        assert await ask() == grpc.StatusCode.UNIMPLEMENTED
+    finally:
+        await peers.close()
+        await server.stop(0)
 
 
 async def test_no_call_reaches_a_barred_node(monkeypatch):
