@@ -17,7 +17,7 @@ Begin with `machine`, which has the lifecycle of one task. Then read `worker`, w
 * `one_off` holds back the start of a one-off task until its client has attached.
 * `project_files` finds data that a task writes where its Compose file wanted the project directory.
 * `data_reports` puts the results of `writes`, `snapshots`, `data` and `anonymous` into a task's status.
-* `writes` finds out where a task writes data. `snapshots` takes volume snapshots before a new version starts.
+* `writes` finds the mounts that a task writes to. `snapshots` takes volume snapshots before a new version starts.
 * `data` finds out whether the new version of a database has changed its files, and may restore its volume snapshots.
 * `anonymous` keeps the anonymous volumes to which a task has written. `inheritance` gives them to the slot's next task.
 * `team_limits` applies the teams' size limits to volumes, and reports which limits their services have reached.

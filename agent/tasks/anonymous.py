@@ -6,8 +6,8 @@ on the volume behaves like a named one, and the task's status lists it. The stat
 before or after the task was ready. The managers use that to decide whether the slot's next task inherits the volume
 (`Task.inherited`) in place of a new one.
 
-If the image has files at the path, each task starts with those files, and inherits nothing. When such a task has stopped,
-the node renames a written volume to a name with a timestamp. Only a rollback uses that volume again.
+If the image has files at the path, each task starts with those files, and inherits nothing. If the task has written to
+the volume, the node gives it a name with a timestamp when the task stops. Only a rollback uses that volume again.
 
 A *target* is a mount's path in the container. Replicas are *interchangeable* if there are several, and each starts empty.
 
@@ -239,8 +239,8 @@ class AnonymousVolumeScanner:
     async def _classify_writes(self, facts: TaskFacts, volume: AnonymousVolume) -> None:
         """Sets `volume.writes`, which says whether the task wrote the data before or after it became ready.
 
-        A task without a check or an expected port may never signal that it is ready. Until such a task does, its writes
-        are provisionally reported as made after it became ready."""
+        A task without a check or an expected port may never signal that it is ready. So until it does, the node
+        provisionally reports its writes as if it had been ready."""
         store, task, name, target, since = self._store, facts.task, volume.name, volume.target, self._ready_time
 
         def has_file(is_wanted: Callable[[FoundFile], bool]) -> bool:

@@ -1,4 +1,4 @@
-"""Adds to a task's status where it has written data, its volume snapshots and anonymous volumes, and any data changes.
+"""Reports in a task's status the mounts that it has written to, its snapshots and anonymous volumes, and changes of data.
 
 The facts come from the modules `writes`, `anonymous`, `snapshots` and `data`. This module calls them in the right order,
 before the task starts, while it runs and when it has ended. The worker says when those moments have come, and sends the
@@ -47,7 +47,7 @@ class ReportedTask(Protocol):
 
 
 class TaskDataReporter:
-    """Adds to one task's status where the task has written data, and which snapshots and anonymous volumes it has."""
+    """Reports in one task's status the mounts that it has written to, and its snapshots and anonymous volumes."""
 
     def __init__(
         self,

@@ -2,7 +2,7 @@
 
 An anonymous volume with data outlives its task under a *lasting name*, which contains its service and slot. The managers list
 the volumes that a task *inherits* in `Task.inherited`. After a rollback, that list may include a volume that the slot had
-stopped using, and that therefore has no lasting name of the slot. This module renames such a volume, so that the task mounts
+stopped using, and that therefore has no lasting name of the slot. This module renames that volume, so that the task mounts
 it. The module `anonymous` watches the volumes afterwards.
 """
 

@@ -1,7 +1,7 @@
 """Treats a task and its sidecars (`Task.sidecars`, `Task.partner_id`) as one unit on this node, called a pod.
 
 The main task reports for the whole pod: it is ready only while all its sidecars are ready. A task that replaces an exited
-main task may continue its pod. So the pod's shared volumes are named after its first task, and stay as long as such a
+main task may continue its pod. So the pod's shared volumes are named after its first task, and stay as long as a
 replacement may reuse them.
 """
 

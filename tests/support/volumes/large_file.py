@@ -1,4 +1,4 @@
-"""A large file of a volume, of which a copy gets only the changed blocks."""
+"""A large file of a volume. Only its changed blocks are sent to a copy."""
 
 import os
 from collections.abc import AsyncIterator, Callable

@@ -33,9 +33,7 @@ type Cause = Request.Cause.ValueType
 type Stage = Request.Stage.ValueType
 
 FIRST_RETRY = 10.0  # seconds; the pause doubles with each attempt
-NODE_FAILURE_DETECTION_TIME = (
-    60.0  # seconds for which a failing node may break tasks before the managers mark it as down
-)
+NODE_FAILURE_DETECTION_TIME = 60.0  # seconds for which a failing node may break tasks before it is marked down
 UNATTENDED = (Request.TRIGGER_PUSH, Request.TRIGGER_IMAGE)
 UNSUBMITTED = (Request.STAGE_QUEUED, Request.STAGE_BUILDING)
 _OPEN_OR_FAILED = (*OPEN_STAGES, Request.STAGE_FAILED)
