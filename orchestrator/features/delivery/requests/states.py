@@ -25,6 +25,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.stacks_pb2 import StackRequest as Request
 
+from orchestrator.core.queries.host_losses import HOST_LOSS_DETECTION_TIME
 from orchestrator.core.store import Snapshot
 from orchestrator.features.delivery.releases.history import MAX_ERROR
 from orchestrator.stacks.states import OPEN_STAGES, has_outcome, has_served
@@ -33,7 +34,6 @@ type Cause = Request.Cause.ValueType
 type Stage = Request.Stage.ValueType
 
 FIRST_RETRY = 10.0  # seconds; the pause doubles with each attempt
-NODE_FAILURE_DETECTION_TIME = 60.0  # seconds for which a failing node may break tasks before it is marked down
 UNATTENDED = (Request.TRIGGER_PUSH, Request.TRIGGER_IMAGE)
 UNSUBMITTED = (Request.STAGE_QUEUED, Request.STAGE_BUILDING)
 _OPEN_OR_FAILED = (*OPEN_STAGES, Request.STAGE_FAILED)
@@ -145,7 +145,7 @@ def _cause_from_record(snapshot: Snapshot, record: Release) -> Cause:
         return _OUTCOMES.get(record.state, Request.CAUSE_RELEASE_FAILED)
     began, ended = seconds_of(record.meta.created_at), seconds_of(record.meta.updated_at)
     was_disturbed = any(
-        began < seconds_of(node.status.since) < ended + NODE_FAILURE_DETECTION_TIME for node in snapshot.nodes
+        began < seconds_of(node.status.since) < ended + HOST_LOSS_DETECTION_TIME for node in snapshot.nodes
     )
     if record.error_kind in (Unavailable.__name__, InternalError.__name__) or (
         record.rehearsal.stage and was_disturbed

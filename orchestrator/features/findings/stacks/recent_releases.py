@@ -18,6 +18,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service
 
+from orchestrator.core.queries.host_losses import HOST_LOSS_DETECTION_TIME, HOST_LOSS_RECOVERY_TIME
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.services.databases import (
     may_convert_data,
@@ -30,8 +31,6 @@ from orchestrator.core.store.states import is_live, is_unplaceable
 from orchestrator.features.findings.finding import Observed, key_of
 from orchestrator.stacks.states import FIRST_MINUTES, has_outcome, has_served
 
-HOST_LOSS_DETECTION_TIME = 60.0  # seconds for which a lost host may cause problems before it is marked down
-HOST_LOSS_RECOVERY_TIME = 120.0  # seconds after the loss of a host in which its tasks are still being replaced
 # The problems that other images or settings can end. A rollback runs no job, and moves no data.
 _UNDONE_BY_ROLLBACK = frozenset((
     "crashing", "down", "egress-refused", "exited", "lacks-tasks", "not-listening", "not-ready", "out-of-memory",

@@ -16,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding, FindingKey
 
 from orchestrator.core.controllers.dependencies import awaited_dependency
+from orchestrator.core.queries.host_losses import HOST_LOSS_DETECTION_TIME, HOST_LOSS_RECOVERY_TIME
 from orchestrator.core.queries.node_filters import Refusals, all_node_requirements
 from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.queries.volumes import stored_volume_or_placeholder
@@ -34,7 +35,6 @@ from orchestrator.features.findings.causes import (
     causes_if_down_or_full,
 )
 from orchestrator.features.findings.finding import CRITICAL, Kind, Observed, key_of
-from orchestrator.features.findings.stacks.recent_releases import HOST_LOSS_DETECTION_TIME, HOST_LOSS_RECOVERY_TIME
 
 MAX_EXAMINED = 100  # slots of one service; each may cost a look at all nodes
 # If one of these is critical, no task of the service answers.
