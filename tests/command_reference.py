@@ -29,9 +29,10 @@ from swarm.text.escaping import MAX_QUOTED
 from agent.images import archives as image_archives
 from agent.images import contexts
 from agent.runtime import device_requests
+from orchestrator.cli.command_table import CONTAINER_COMMANDS
 from orchestrator.cli.flags import text_files
 from orchestrator.cli.formatting import templates
-from orchestrator.cli.main import CONTAINER_COMMANDS, app
+from orchestrator.cli.main import app
 from orchestrator.cli.startup.lazy import walk
 from orchestrator.core.controllers import runs
 from orchestrator.core.identity import certificates

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from fnmatch import fnmatch
 from pathlib import Path
 
-from orchestrator.cli.main import COMMANDS, GROUPS
+from orchestrator.cli.command_table import COMMANDS, GROUPS
 from orchestrator.cli.startup.lazy import load
 
 DOCKER = Path(__file__).with_name("docker_commands.json")

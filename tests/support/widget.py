@@ -19,7 +19,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.identity import authorization
 from swarm.rules.feature_levels import SUPPORTED
 
-from orchestrator.cli import main
+from orchestrator.cli import command_table, main
 from orchestrator.cli.objects.generic import ChangeFlags, NewFlags, ObjectCommands
 from orchestrator.cli.startup.lazy import object_group
 from orchestrator.core.objects.plain import PLAIN, Checks
@@ -117,7 +117,7 @@ ls, inspect, rm = WIDGETS.ls(), WIDGETS.inspect(), WIDGETS.rm()
 create = WIDGETS.create(WidgetFlags, lambda flags: WidgetSpec(colour=flags.colour, recipe=flags.recipe.encode()))
 update = WIDGETS.update(WidgetChanges, change_widget)
 
-# 6. orchestrator/cli/main.py
+# 6. orchestrator/cli/command_table.py
 GROUP = object_group("Manage widgets", "tests.support.widget", "widget")
 
 
@@ -127,13 +127,13 @@ def declared() -> Iterator[None]:
     kinds.declare(WIDGET)
     authorization.ALLOWED_KINDS.update(ROWS)
     PLAIN[WIDGET] = CHECKS
-    main.GROUPS["widget"] = GROUP
+    command_table.GROUPS["widget"] = GROUP
     main.root_command.cache_clear()
     try:
         yield
     finally:
         kinds.forget(WIDGET)
-        del PLAIN[WIDGET], main.GROUPS["widget"]
+        del PLAIN[WIDGET], command_table.GROUPS["widget"]
         main.root_command.cache_clear()
         for row in ROWS:
             del authorization.ALLOWED_KINDS[row]

@@ -15,7 +15,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.inside_pb2 import LookRequest, LookResponse
 
-from orchestrator.cli import completion, hints, main
+from orchestrator.cli import command_table, completion, hints, main
 from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
 from orchestrator.client.session import Session
@@ -104,13 +104,13 @@ def test_a_stack_is_shown_with_its_services(swarmctl: Run) -> None:
 
 
 def test_each_command_that_takes_a_container_has_a_hint() -> None:
-    assert main.CONTAINER_COMMANDS.keys() - hints.FOR_SERVICES.keys() == {"run", "create", "ps"}
+    assert command_table.CONTAINER_COMMANDS.keys() - hints.FOR_SERVICES.keys() == {"run", "create", "ps"}
 
 
 @pytest.mark.parametrize("advice", sorted({*hints.FOR_SERVICES.values(), *hints.FOR_STACKS.values()}), ids=lambda _: "")
 def test_each_hinted_command_is_complete(advice: hints.Advice) -> None:
     words = shlex.split(advice.line.format("shop").replace("FLAGS", "--limit-memory 1g"))
-    depth = 2 if words[0] in main.GROUPS else 1
+    depth = 2 if words[0] in command_table.GROUPS else 1
     context = command_at(*words[:depth]).make_context(words[depth - 1], words[depth:])
     assert "shop" in repr(context.params)
 

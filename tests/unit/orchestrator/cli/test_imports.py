@@ -123,7 +123,8 @@ def test_every_command_loads_in_a_fresh_process() -> None:
     """The order of imports depends on the command. Afterwards, each name that its modules import must resolve."""
     code = """
 import os
-from orchestrator.cli.main import COMMANDS, GROUPS, run
+from orchestrator.cli.command_table import COMMANDS, GROUPS
+from orchestrator.cli.main import run
 
 lines = {entry.target.partition(":")[0]: [name] for name, entry in COMMANDS.items()}
 for group, made in GROUPS.items():

@@ -18,7 +18,7 @@ from swarm.basics.errors import SwarmError, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli import completion
+from orchestrator.cli import command_table, completion
 from orchestrator.cli import main as program
 from orchestrator.cli.startup.lazy import load, walk
 from tests import ROOT
@@ -26,8 +26,8 @@ from tests.support.cli.scripted import Result, Script, Served
 
 Run = Callable[..., Result]
 ENTRIES = [
-    *((group, name, entry) for group, made in program.GROUPS.items() for name, entry in made.commands.items()),
-    *(("", name, entry) for name, entry in program.COMMANDS.items()),
+    *((group, name, entry) for group, made in command_table.GROUPS.items() for name, entry in made.commands.items()),
+    *(("", name, entry) for name, entry in command_table.COMMANDS.items()),
 ]
 
 
@@ -71,7 +71,7 @@ def test_usage_lines_are_written_as_everywhere(
     assert capsys.readouterr().out.splitlines()[0] == f"Usage: {usage}"
 
 
-@pytest.mark.parametrize("group", ["", *program.GROUPS, "swarm snapshot", "lab"])
+@pytest.mark.parametrize("group", ["", *command_table.GROUPS, "swarm snapshot", "lab"])
 def test_no_line_of_a_groups_help_is_cut_off(
     group: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -91,7 +91,7 @@ def test_help_lists_each_command_once_and_the_common_ones_first(capsys: pytest.C
     assert not {"run", "ps", "restart", "rm"} & set(listed)
     assert program.run(["container", "--help"]) == 0
     listed += [line.split()[0] for line in capsys.readouterr().out.partition("Commands:\n")[2].splitlines()]
-    assert {*program.GROUPS, *program.COMMANDS} - set(listed) == set(program.SHORT_FORMS)
+    assert {*command_table.GROUPS, *command_table.COMMANDS} - set(listed) == set(command_table.SHORT_FORMS)
 
 
 def test_a_command_that_only_container_lists_keeps_its_completion_and_its_pages() -> None:
