@@ -15,6 +15,7 @@ from swarm.basics.clock import MAX_SKEW, timestamp
 from swarm.basics.names import ADDRESS_LOST, DISK_FILLING, DISK_FULL
 from swarm.identity.peers import Peer
 from swarm.rules.reports import FREE_SPACE
+from swarm.text.expiry import describe_expiry
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.host.disk import file_reserve, reserve, used_percent
@@ -123,10 +124,9 @@ def certificate_problems(peer: Peer, now: float) -> Iterator[HostProblem]:
     `peer` is the node's certificate, whose last renewal failed. It is renewed after half of its life."""
     left = peer.expires_at - now
     if left < (peer.expires_at - peer.issued_at) * LATE_SHARE:
-        when = f"expires in {left / 86400:.0f} days" if left > 0 else "has expired"
         yield HostProblem(
             kind=CERTIFICATE_EXPIRING,
-            problem=f"could not renew its certificate, which {when}",
+            problem=f"could not renew its certificate, which {describe_expiry(left)}",
             advice="the log of swarmd on that host says why" if left > 0 else "run there: swarmctl swarm rejoin",
         )
 

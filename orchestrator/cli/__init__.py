@@ -1,7 +1,7 @@
 """The `swarmctl` command line.
 
-    main, startup/, completion    the command table, late loading of commands, shell completion
-    commands/                     the commands
+    main, startup/, completion    the entry point, late loading of commands, shell completion
+    command_table, commands/      the list of all commands, and the commands
     invocation, container_host    what most commands need: the session, arguments, the host of standalone containers
     hints                         the right command for a user who gave a service or stack instead of a container
     flags/, objects/              flags, and ways to list and remove objects, that several commands share

@@ -284,7 +284,7 @@ def test_a_failed_renewal_keeps_the_certificate_and_grows_urgent() -> None:
     first, world.refusal = world.serving().chain_pem, refusal()
     for days, severity, start in (
         (70, "warning", "expires in 20 days"),
-        (18, "critical", "expires in 2"),
+        (18, "critical", "expires in 2 days"),
         (5, "critical", "has"),
     ):
         world.run(days * DAY, step=DAY)

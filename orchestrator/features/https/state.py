@@ -7,6 +7,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.identity.keys import expiry
 from swarm.specs.https.secrets import pem_of
 from swarm.text.advice import swarmctl
+from swarm.text.expiry import describe_expiry
 from swarm.v1.routes_pb2 import Route, RouteSecret
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
@@ -57,7 +58,7 @@ def _state_from_secret(snapshot: Snapshot, domain: str, reference: RouteSecret, 
     if expires_at - now > EXPIRES_SOON:
         return CertificateState(issuer, VALID, domain, expires_at)
     state = EXPIRING if expires_at > now else EXPIRED
-    problem = f"from the secret {reference.name} {_expiry_text(expires_at - now)}"
+    problem = f"from the secret {reference.name} {describe_expiry(expires_at - now)}"
     advice = swarmctl("secret update {} FILE", reference.name)
     return CertificateState(issuer, state, domain, expires_at, "site-expiring", problem, advice)
 
@@ -77,12 +78,12 @@ def _state_of_swarm_certificate(certificate: SiteCertificate, now: float) -> Cer
     is_late = left < min(EXPIRES_SOON, (expires_at - seconds_of(certificate.renew_at)) / 2)
     if certificate.issuer != INTERNAL and (is_late or left <= 0):
         found = replace(
-            found, state=EXPIRING if left > 0 else EXPIRED, kind="site-expiring", problem=_expiry_text(left)
+            found, state=EXPIRING if left > 0 else EXPIRED, kind="site-expiring", problem=describe_expiry(left)
         )
     if not problem.kind:
         return replace(found, advice=swarmctl("route renew {}", name)) if found.kind else found
     verb = "cannot" if certificate.HasField("failure") else "may not"
-    lead = "cannot be ordered" if certificate.issuer == INTERNAL else f"{_expiry_text(left)} and {verb} be renewed"
+    lead = "cannot be ordered" if certificate.issuer == INTERNAL else f"{describe_expiry(left)} and {verb} be renewed"
     advice = problem.advice
     if not blames_check:
         if certificate.unchecked_address and problem.kind == ORDER_FAILED:
@@ -98,7 +99,3 @@ def _state_of_swarm_certificate(certificate: SiteCertificate, now: float) -> Cer
         advice=advice,
         since=seconds_of(problem.since),
     )
-
-
-def _expiry_text(left: float) -> str:
-    return f"expires in {left / DAY:.0f} days" if left > 0 else "has expired"

@@ -1,1 +1,1 @@
-"""Text that users write or read: decoding, regular expressions, names of signals, escaping, and the commands in advice."""
+"""Text that users write or read: decoding, regular expressions, signals, escaping, expiry times and commands in advice."""

@@ -8,6 +8,7 @@ from swarm.basics.names import some_of
 from swarm.identity.keys import expiry
 from swarm.rules.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
 from swarm.text.advice import swarmctl
+from swarm.text.expiry import describe_expiry
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -51,7 +52,7 @@ def _ca_expiry_and_rotation_findings(snapshot: Snapshot, cluster: types.Cluster,
             "certificate",
             "",
             "ca-expiring",
-            f"The certificate of the swarm's CA {_describe_expiry(left)}",
+            f"The certificate of the swarm's CA {describe_expiry(left)}",
             swarmctl("swarm ca --rotate"),
             severity=CRITICAL if left < EXPIRES_SOON else WARNING,
         )
@@ -83,7 +84,7 @@ def _expiring_certificate_findings(cluster: types.Cluster, now: float) -> Iterat
                 "certificate",
                 name,
                 OpenKind(f"{role}-expiring"),
-                f"({role}) {_describe_expiry(left)}",
+                f"({role}) {describe_expiry(left)}",
                 swarmctl(
                     "cert issue --role {} --address {} --output DIRECTORY {}",
                     role,
@@ -91,10 +92,6 @@ def _expiring_certificate_findings(cluster: types.Cluster, now: float) -> Iterat
                     name,
                 ),
             )
-
-
-def _describe_expiry(left: float) -> str:
-    return f"expires in {left / DAY:.0f} days" if left > 0 else "has expired"
 
 
 def _nearly_full_address_pool_findings(snapshot: Snapshot, spec: types.ClusterSpec) -> Iterator[Finding]:
