@@ -124,7 +124,8 @@ class CopyStore:
     def comparison_record(self, volume: str) -> ComparisonRecord:
         """The stored progress and result of comparing this copy with the volume, byte by byte.
 
-        If no comparison has begun, only the record's `session` is set."""
+        Its `session` is a random id that changes when this node restarts or loses the copy, so that the sender notices.
+        If no comparison has begun, no other field is set."""
         record = ComparisonRecord()
         with suppress(OSError, DecodeError):
             record = ComparisonRecord.FromString((self._directory / volume / _COMPARISON).read_bytes())

@@ -290,7 +290,7 @@ def create_successor(
 
 
 def _check_usable_as_ca(certificate: x509.Certificate, now: float) -> None:
-    """Raises InvalidArgument unless the certificate can sign others and is valid for at least another year."""
+    """Raises InvalidArgument unless the certificate can sign others, has a strong key, and is valid from now for a year."""
     try:
         usage = certificate.extensions.get_extension_for_class(x509.KeyUsage).value
         able = usage.key_cert_sign and certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
@@ -301,6 +301,16 @@ def _check_usable_as_ca(certificate: x509.Certificate, now: float) -> None:
         raise InvalidArgument(
             "the certificate is not that of a CA: basic constraints, key usage (certificate signing) and a subject key "
             "identifier are needed"
+        )
+    key = certificate.public_key()
+    if isinstance(key, rsa.RSAPublicKey) and key.key_size < SMALLEST_RSA_KEY:
+        raise InvalidArgument(
+            f"the CA's RSA key has only {key.key_size} bits, which TLS clients refuse; use at least {SMALLEST_RSA_KEY}"
+        )
+    if certificate.not_valid_before_utc > _utc_datetime(now):
+        raise InvalidArgument(
+            f"the CA certificate is not valid before {certificate.not_valid_before_utc:%Y-%m-%d %H:%M:%S} UTC; "
+            "wait until then, or check the clock of the machine that created it"
         )
     if certificate.not_valid_after_utc < _utc_datetime(now + VALIDITY):
         raise InvalidArgument("the CA certificate expires within a year; use one that is valid for longer")

@@ -112,7 +112,7 @@ def target_logs(context: typer.Context, target: StackOrContainer, *, options: Ta
 
 
 def _show_logs_in_swarm(client: Session, target: str, options: LogFlags) -> None:
-    if is_stack(client, target):
+    if is_stack(client, target):  # first, because a stack's name may also be the beginning of an id
         subject = control.ServiceLogsRequest(filters=[of_stack(target)])
     else:
         subject = control.ServiceLogsRequest(reference=target)

@@ -41,14 +41,20 @@ SECRET = partial(new_secret, random.Random(5))
 
 
 def own_ca(
-    name: str = "Example Inc.", *, ca: bool = True, days: int = 3650, has_usage: bool = True
+    name: str = "Example Inc.",
+    *,
+    ca: bool = True,
+    days: int = 3650,
+    has_usage: bool = True,
+    age: int = 3600,
+    bits: int = 2048,
 ) -> tuple[bytes, bytes]:
     """Certificate and key of a user's own CA: RSA, and with a subject of another form than ours."""
-    key = rsa.generate_private_key(65537, 2048)
+    key = rsa.generate_private_key(65537, bits)
     subject = x509.Name(
         [x509.NameAttribute(x509.NameOID.COUNTRY_NAME, "DE"), x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, name)]
     )
-    begin = datetime.datetime.fromtimestamp(int(NOW) - 3600, datetime.UTC)
+    begin = datetime.datetime.fromtimestamp(int(NOW) - age, datetime.UTC)
     usage = dict.fromkeys(
         ("digital_signature", "content_commitment", "key_encipherment", "data_encipherment", "key_agreement",
          "encipher_only", "decipher_only"), False,
@@ -130,6 +136,8 @@ def test_what_is_no_ca_is_refused() -> None:
         (own_ca(ca=False), "not that of a CA"),
         (own_ca(has_usage=False), r"not that of a CA: .*key usage \(certificate signing\)"),
         (own_ca(days=100), "expires within a year"),
+        (own_ca(age=-3600), "is not valid before"),
+        (own_ca(bits=1024), "has only 1024 bits"),
     ):
         with pytest.raises(InvalidArgument, match=sentence):
             create_successor(former, *pems, NOW)
