@@ -95,8 +95,8 @@ def test_the_short_commands_take_a_stack_or_name_the_command_that_does(lab: Test
     assert lab.swarmctl("stats", "--no-stream", "--format", "{{.Name}}", "shop") == "shop_api.1\n"
     assert "`swarmctl service ls`" in lab.run("ps").stderr
     assert "`swarmctl debug shop_api`" in lab.run("exec", "shop_api", "zsh").stderr
-    assert "`swarmctl exec shop_api COMMAND`" in lab.run("exec", "shop", "true").stderr
-    assert "`swarmctl port-forward shop_api PORT`" in lab.run("port-forward", "shop", ":80").stderr
+    assert "`swarmctl exec SERVICE COMMAND`" in lab.run("exec", "shop", "true").stderr
+    assert "`swarmctl port-forward SERVICE PORT`" in lab.run("port-forward", "shop", ":80").stderr
     assert lab.run("restart", "shop_api", node="w1").stderr == "Error: No such container: shop_api\n"
 
     away = lab.outside(tmp_path / "ann", "m2")
