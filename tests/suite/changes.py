@@ -41,7 +41,7 @@ AREAS = {
     "agent/node/*": f"{_NODES} upgrades servers servers-reboots ageing",
     "agent/plugins/*": "volumes",
     "agent/proxy/*": "https figures",
-    "agent/removal/*": "nodes servers servers-package",
+    "agent/removal/*": "nodes servers servers-setup servers-package",
     "agent/services/*": "containers services operations",
     "agent/session/*": _NODES,
     "agent/tasks/*": "swarm leases pods services",

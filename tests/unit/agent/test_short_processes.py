@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from swarm.host.process import kill_group, start_helper
+from swarm.host.process import kill_group, run, start_helper
 from swarm.host.python import python
 
 import agent
@@ -14,7 +14,7 @@ from agent.host import processes
 
 # The entry points that the agent does not start as helpers.
 LONG_LIVED = {
-    *("agent.main", "agent.removal.__main__", "agent.host.unprivileged", "agent.node.stand_in"),
+    *("agent.main", "agent.host.unprivileged", "agent.node.stand_in"),
     *("agent.network.resolver", "agent.network.ipv6.relay", "agent.volumes.guard"),
 }
 
@@ -38,3 +38,7 @@ async def test_a_helper_of_the_agent_is_forked() -> None:
     helper = await start_helper(*words, stdin=subprocess.PIPE, start_new_session=True)
     assert "swarm.host.forks.server" in processes.command_line(helper.pid)
     await kill_group(helper)
+
+
+async def test_the_removal_runs_although_it_is_a_package() -> None:
+    assert (await run(python("-m", "agent.removal", "--version"))).text.startswith("swarmd version")

@@ -19,10 +19,12 @@ _MAX_DESCRIPTORS = 253  # in one message of the kernel
 
 
 @cache
-def load(module: str) -> CodeType:
-    """Imports a module, and returns its code."""
-    code: CodeType = importlib.import_module(module).__loader__.get_code(module)  # type: ignore[union-attr]
-    return code
+def load(module: str) -> tuple[str, CodeType]:
+    """Imports what `python -m MODULE` would run, and returns its name and code. For a package, that is its `__main__`."""
+    imported = importlib.import_module(module)
+    if hasattr(imported, "__path__"):
+        return load(f"{module}.__main__")
+    return module, imported.__loader__.get_code(module)  # type: ignore[union-attr]
 
 
 def serve_request(connection: socket.socket, module: str) -> NoReturn:
@@ -51,10 +53,10 @@ def run_as_main(module: str, arguments: Sequence[str], descriptors: Mapping[int,
         _reopen_standard_streams()
         with open("/proc/self/comm", "w") as name:  # noqa: PTH123
             name.write(module.rpartition(".")[2])
-        code = load(module)
+        full_name, code = load(module)
         sys.argv = [code.co_filename, *arguments]
         main = sys.modules["__main__"] = ModuleType("__main__")
-        main.__file__, main.__package__ = code.co_filename, module.rpartition(".")[0]
+        main.__file__, main.__package__ = code.co_filename, full_name.rpartition(".")[0]
         exec(code, vars(main))
         exit_code = 0
     except SystemExit as end:

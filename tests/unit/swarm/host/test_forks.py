@@ -77,6 +77,15 @@ async def test_large_arguments_and_streams_arrive(forks: ForkServer) -> None:
     assert process.returncode == 2
 
 
+@pytest.mark.parametrize(("files", "exit_code"), [(["__init__.py", "__main__.py"], 7), (["__init__.py"], 1)])
+async def test_a_package_runs_its_main_module_or_fails(forks, tmp_path, files, exit_code) -> None:
+    (tmp_path / "package").mkdir()
+    for name in files:
+        (tmp_path / "package" / name).write_text(SCRIPT if name == "__main__.py" else "")
+    process = await forks.start("package", ["assert __package__ == 'package'; sys.exit(7)"], stderr=DEVNULL)
+    assert await process.wait() == exit_code
+
+
 async def test_a_module_that_cannot_be_imported_fails_only_its_process(forks: ForkServer) -> None:
     server = await printed(forks, "print(os.getppid())")
     process = await forks.start("missing", stderr=PIPE)
