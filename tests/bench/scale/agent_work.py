@@ -119,7 +119,7 @@ async def main(directory, nodes, encrypted, unit):
     )
     member = membership.begin(NodeRecord("n1", "c1", ADDRESS, listen_address=ADDRESS, agent_port=0, number=1))
     try:
-        await until(lambda: member.session.started)
+        await until(member.session.begun.is_set)
         print(await watch_joins(member, nodes, encrypted, meter))
     finally:
         await membership.close()
