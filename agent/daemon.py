@@ -90,9 +90,10 @@ from agent.session.reads import Handlers
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
 from agent.tasks.worker import TaskWorker
+from agent.volumes.inventory import SCRATCH
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.replication.freezing import Freezer
-from agent.volumes.store import SCRATCH, VolumeStore
+from agent.volumes.store import VolumeStore
 
 log = logging.getLogger(__name__)
 
@@ -139,6 +140,7 @@ class Daemon:
             kill=lambda id_: runtime.signal(id_, signal.SIGKILL),
             emit=events.emit,
         )
+        volumes.remove_records_of_interrupted_changes()
         freezer = Freezer(runtime, options.run / "frozen")
         firewall = Firewall(options.state)
         self._proxy = Proxy(options.run / PROXY_DIRECTORY, data_plane.published_tcp_ports)

@@ -32,10 +32,12 @@ from agent.host.layout import Directories
 from agent.volumes.subpaths import is_subpath_missing_or_empty
 from agent.volumes.uses import VolumeUses
 
+SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
 JOINT_COUNT_TIMEOUT = 3.0  # seconds for the sizes of all volumes together
 MAX_EXAMINED = 10_000  # files that are examined to find the last write
 _REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that users chose
 _NOT_A_VOLUME = "lost+found"  # if the volumes have a separate disk
+_IN_SCRATCH = ".volume"  # follows the name of a whole volume in a scratch directory
 
 
 class VolumeInventory(VolumeUses):
@@ -147,6 +149,15 @@ class VolumeInventory(VolumeUses):
             return size
         return None
 
+    def remove_records_of_interrupted_changes(self) -> None:
+        """Removes the records of volumes whose creation or removal a crash interrupted. Call this before any is created.
+
+        The spec of a plugin's volume stays, because it is needed to remove the volume from the plugin."""
+        for path in (self._directory / SCRATCH).glob(f"*/*{_IN_SCRATCH}"):
+            with suppress(OSError):  # a failing disk must not keep swarmd from starting
+                if path.stem not in self._names() and not self.plugin_of(path.stem):
+                    self._remove_spec_and_markers(path.stem)
+
     async def _sizes(self, names: Sequence[str]) -> Mapping[str, int | None]:
         """The size of each volume in bytes, except for volumes of plugins.
 
@@ -177,6 +188,15 @@ class VolumeInventory(VolumeUses):
     def _write_spec(self, spec: types.VolumeSpec) -> None:
         durable.make_directory(self._directory)
         durable.write_atomically(self._spec_file(spec.name), spec.SerializeToString())
+
+    def _remove_spec_and_markers(self, name: str) -> None:
+        for record in (self._spec_file, self._last_use_marker, self._standalone_marker, self._restored_marker):
+            record(name).unlink(missing_ok=True)
+
+    @staticmethod
+    def _place_in_scratch(directory: Path, name: str) -> Path:
+        """Where a volume is during its creation or removal. After a crash, this path says which volume it was."""
+        return directory / f"{name}{_IN_SCRATCH}"
 
     def _spec_file(self, name: str) -> Path:
         return self._directory / f".{name}.spec"

@@ -48,7 +48,7 @@ from agent.volumes.accepted import AcceptedOptions
 from agent.volumes.copies import CopyStore, VolumeMetadata
 from agent.volumes.expected import ExpectedVolumes
 from agent.volumes.history import VersionHistory
-from agent.volumes.inventory import VolumeInventory, is_empty, is_named_volume
+from agent.volumes.inventory import SCRATCH, VolumeInventory, is_empty, is_named_volume
 from agent.volumes.mounting import (
     CHECK_TIMEOUT,
     COPY_TIMEOUT,
@@ -63,7 +63,6 @@ from agent.volumes.subpaths import fill_subpath, open_empty_subpath, release_sub
 
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SHARED_PREFIX = "shared-"  # of the last part in the name of an anonymous volume that sidecars mount too
-SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
 # The labels that a volume `NAME.before-TIME` does not inherit, because it must not pass for NAME.
 _NOT_INHERITED = (FRESH_LABEL, "com.docker.compose.", "com.docker.volume.")
 
@@ -371,13 +370,10 @@ class VolumeStore(VolumeInventory):
             if counts:
                 size += await self.size(name) or 0
             async with scratch(self._directory / SCRATCH, remove_tree if counts else discard_tree) as directory:
-                path.rename(directory / "removed")
-                self._spec_file(name).unlink(missing_ok=True)
+                path.rename(self._place_in_scratch(directory, name))
+                self._remove_spec_and_markers(name)
                 self.history.forget(name)
                 self._accepted.forget(name)
-                self._last_use_marker(name).unlink(missing_ok=True)
-                self._standalone_marker(name).unlink(missing_ok=True)
-                self._restored_marker(name).unlink(missing_ok=True)
                 await self.swarm.stop_copying(name)
                 await asyncio.to_thread(durable.sync, self._directory)
             self.swarm.changed()
@@ -576,7 +572,7 @@ class VolumeStore(VolumeInventory):
         if plugin_of(spec):
             await self.plugins.create(spec)
         async with self.scratch() as directory:
-            content = directory / "new"
+            content = self._place_in_scratch(directory, spec.name)
             content.mkdir(mode=0o755)
             if image is not None:
                 await fill_from_image_directory(image, content)

@@ -17,7 +17,8 @@ from swarm.v1.types_pb2 import NodeDescription, VolumeRoom
 
 from agent.host.disk import reserve, tree_sizes
 from agent.host.trash import TRASH
-from agent.volumes.store import SCRATCH, VolumeStore
+from agent.volumes.inventory import SCRATCH
+from agent.volumes.store import VolumeStore
 
 INTERVAL = 300.0  # seconds between two measurements, at least
 REST_FACTOR = 30  # times the duration of a measurement, if that is longer

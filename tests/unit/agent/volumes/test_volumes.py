@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
@@ -447,6 +448,29 @@ async def test_a_removed_volume_leaves_no_file(host: FakeHost) -> None:
     await host.volumes.create(types.VolumeSpec(name="data"))
     await host.volumes.remove("data")
     assert not list(host.volumes.path("data").parent.glob("*data*"))
+
+
+@pytest.mark.parametrize("change", ["create", "remove"])
+async def test_a_crash_during_a_change_leaves_no_record_of_a_missing_volume(tmp_path, monkeypatch, change) -> None:
+    volumes, rename = VolumeStore(Directories(tmp_path / "state", tmp_path / "run")), Path.rename
+
+    def copy_the_disk_while_the_volume_is_missing(source: Path, target: Path) -> None:
+        if change == "remove":
+            rename(source, target)
+        shutil.copytree(tmp_path / "state", tmp_path / "crashed")
+        if change == "create":
+            rename(source, target)
+
+    await volumes.create(types.VolumeSpec(name="other"))
+    if change == "remove":
+        await volumes.create(types.VolumeSpec(name="data.1"))
+    monkeypatch.setattr(Path, "rename", copy_the_disk_while_the_volume_is_missing)
+    await (volumes.remove("data.1") if change == "remove" else volumes.create(types.VolumeSpec(name="data.1")))
+    records = tmp_path / "crashed/volumes"
+    assert list(records.glob(".data.1.*"))
+
+    VolumeStore(Directories(tmp_path / "crashed", tmp_path / "run")).remove_records_of_interrupted_changes()
+    assert not list(records.glob(".data.1.*")) and (records / ".other.spec").exists()
 
 
 async def test_a_node_knows_a_volume_by_any_trace(host: FakeHost) -> None:

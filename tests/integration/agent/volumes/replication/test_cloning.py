@@ -18,8 +18,9 @@ from swarm.v1.control_pb2 import Backup
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 
 from agent.host.layout import Directories
+from agent.volumes.inventory import SCRATCH
 from agent.volumes.replication import cloning, together
-from agent.volumes.store import SCRATCH, VolumeStore
+from agent.volumes.store import VolumeStore
 from agent.volumes.upgrades import store_directory_as_release_snapshot
 
 pytestmark = pytest.mark.slow
