@@ -18,7 +18,7 @@ def check_commands_that_ask_all_nodes(swarm):
 
     assert lines("volume", "ls") == (2, agentless)
     assert lines("volume", "rm", "--force", "other")[0] <= 1
-    assert lines("ps", "--all-nodes") == (1, agentless)
+    assert lines("ps", "--all-nodes") == (1, agentless + 1)  # and the hint that there are services
     assert lines("system", "df") == (1 + HOSTS, agentless)
     assert lines("stats", "--no-stream") == (1 + TASKS, 0)
     assert lines("service", "logs", "--tail", "2", "web") == (2 * TASKS, 0)
