@@ -129,7 +129,7 @@ def test_a_snapshot_from_before_a_move_brings_back_neither_old_data_nor_an_old_b
         "source=db,target=/data",
         "web",
     )
-    problem(lab, "there is the backup of")
+    problem(lab, "which are the newest: the backup of")
     assert not lab.tasks("db")[0].node, "the task must not start empty"
     lab.swarmctl("volume", "restore", "--at", "latest", "--restart", "--node", "m1", "db")
     assert rows(lab, "db") == ["monday", "tuesday"]

@@ -33,6 +33,7 @@ def problem(lab: TestLab, text: str) -> str:
     def reported() -> str:
         done = lab.run("status")
         said = " ".join(done.stdout.split())
-        return said if done.returncode == 1 and text in said else ""
+        assert done.returncode == 1 and text in said, said
+        return said
 
     return eventually(reported, timeout=60)
