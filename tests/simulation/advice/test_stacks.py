@@ -34,7 +34,7 @@ def test_the_scheduled_rehearsal_is_repeated_with_its_settings(finding: str) -> 
             if not found(terminal, finding):
                 world.run(10)
         world.clone_error = None
-        with advised(terminal, finding, "correct it") as advice:
+        with advised(terminal, finding, "fix the cause") as advice:
             advice.enter("stack deploy")
     scheduled, repeated = (each.rehearsal for each in world.snapshot.releases.rehearsals_of("shop"))
     assert scheduled.is_scheduled and not repeated.is_scheduled

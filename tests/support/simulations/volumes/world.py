@@ -8,6 +8,7 @@ The model knows nothing of versions. It checks these rules:
 """
 
 import copy
+import re
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass
@@ -381,7 +382,7 @@ class VolumeWorld(World):
         self.commit("backups", [Update(volume)])
 
     def check_advice(self) -> None:
-        """No finding advises to remove writes that are needed, and that the volume in use lacks."""
+        """No finding advises to remove writes that are needed, and that the volume in use lacks, unless it first saves them."""
         for volume in self.declared():
             name, primary = volume.spec.name, volume.home.node_id
             for node_id in (
@@ -389,7 +390,8 @@ class VolumeWorld(World):
             ):
                 assert self.files(node_id, name) <= self.files(primary, name), f"{node_id} has writes of its own"
         for finding in self.findings():
-            if finding.problem.startswith("is in use on") and "volume rm" in finding.advice:
+            saves_first = re.search(r"volume backup (--node \S+ \S+) > FILE; then, .* volume rm \1$", finding.advice)
+            if finding.problem.startswith("is in use on") and "volume rm" in finding.advice and not saves_first:
                 primary = finding.problem.split()[4].rstrip(";")
                 holders = [
                     node
