@@ -268,7 +268,7 @@ def lose_node_during_migration(shop: Shop, node: str, file: str, *flags: str) ->
     lab.cut(node)  # or its kernel would close the migration's connection, which a lost host cannot do
     lab.kill(node)
     eventually(lambda: "running in stack" not in shop.history(), timeout=180, period=2)
-    assert f"node {node} was lost" in shop.history()
+    assert f"node {node} has the clone's data, but is down" in shop.history()
     lab.start(node)
     lab.wait_ready(node, timeout=120)
     shop.wait_until_alone()
