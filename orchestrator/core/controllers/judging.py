@@ -26,7 +26,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_STATE_UPDATING, Node, Ser
 from orchestrator.core.controllers.canaries import canary_as_service
 from orchestrator.core.controllers.error_rates import ENOUGH_REQUESTS, MIN_ERRORS, ErrorRate
 from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_error_rate_check, is_error_rate_measurable
-from orchestrator.core.controllers.recovery import recovered_from_restarts_at, stack_recovered_at
+from orchestrator.core.controllers.recovery import is_turned_off, recovered_from_restarts_at, stack_recovered_at
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.queries.stacks import services_in_same_stack, services_of
 from orchestrator.core.services.site_watch import site_watch_of
@@ -127,12 +127,14 @@ def _may_errors_have_other_cause(snapshot: Snapshot, service: Service, front_id:
 
     Old tasks with open connections may not notice that restart, so comparing with them proves nothing. `front_id` is the
     frontend, such as nginx, through which requests reach this service, or empty. With a frontend, the result is also True
-    if no 5xx rate of the frontend was recorded before the update, if another service of the stack is being updated, or if
-    the stack is recovering from a lost host."""
+    if the frontend is turned off or had no 5xx rate recorded before the update, if another service of the stack is being
+    updated, or if the stack is recovering from a lost host."""
     stack, began = services_in_same_stack(snapshot, service), seconds_of(service.update_status.started_at)
     others = [each for each in stack if each.id != service.id]
     if not front_id:
         return not service.HasField("canary") and now < recovered_from_restarts_at(snapshot, others, began)
+    if any(each.id == front_id and is_turned_off(each) for each in others):
+        return True
     watch = site_watch_of(service)
     has_baseline = watch is not None and any(each.service_id == front_id for each in watch.baselines)
     return not has_baseline or any(map(_is_updating, others)) or now < stack_recovered_at(snapshot, stack, began)

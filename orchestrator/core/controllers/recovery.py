@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from math import inf
 
 from swarm.basics.clock import seconds_of
-from swarm.specs.scheduling.modes import is_job
+from swarm.specs.scheduling.modes import is_job, replicas_of
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_COMPLETE, Node, Service, Task
 
 from orchestrator.core.services.update_defaults import client_ports
@@ -40,6 +40,11 @@ def recovered_from_restarts_at(snapshot: Snapshot, services: Iterable[Service], 
 
     Unlike `stack_recovered_at`, this ignores hosts that were lost or have returned."""
     return max((_recovered_from_downtime_at(snapshot, service, watched_since) for service in services), default=0.0)
+
+
+def is_turned_off(service: Service) -> bool:
+    """Whether the service is stopped or scaled to 0. Its domains then answer with 503, which says nothing about an update."""
+    return service.stopped or replicas_of(service.spec) == 0
 
 
 def live_nodes_with_serving_tasks(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]:

@@ -11,7 +11,8 @@ pass a bad backend before it has got a request. Therefore each update in a stack
    requests that break when a connection moves fail nothing.
 3. It passes one monitor period after its last old task has stopped, unless requests are failing then (`services.site_watch`).
 
-Errors do not count while the stack recovers from a lost host or a planned restart (`recovery`).
+Errors do not count while the stack recovers from a lost host or a planned restart, nor while the site is turned off
+(`recovery`).
 
 A rollback gets no verdict. But if most requests fail, it skips its monitor periods (`UpdateStatus.hurries`).
 """
@@ -29,7 +30,7 @@ from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.controllers.error_rates import ENOUGH_REQUESTS, MIN_ERRORS, MIN_INCREASE, ErrorRate
-from orchestrator.core.controllers.recovery import RECOVERY_PERIOD, stack_recovered_at
+from orchestrator.core.controllers.recovery import RECOVERY_PERIOD, is_turned_off, stack_recovered_at
 from orchestrator.core.queries.pods import main_service_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.roles import may_be_blamed_for_stack_problem
@@ -95,6 +96,10 @@ def judge_by_stack_error_rates(
     return None if changed == service else changed
 
 
+def _sites_that_should_answer(snapshot: Snapshot, service: Service) -> list[Service]:
+    return [site for site in routed_services_in_stack(snapshot, service) if not is_turned_off(site)]
+
+
 def _responses_of_service(traffic: SiteTraffic, window: float, site_id: str) -> ServiceTraffic:
     return traffic[window].services.get(site_id) or ServiceTraffic()
 
@@ -135,7 +140,7 @@ def _routed_services_to_check(snapshot: Snapshot, service: Service) -> list[Serv
     is_alone = not any(
         _is_changing_together_with(snapshot, other, service) for other in services_in_same_stack(snapshot, service)
     )
-    return [site for site in routed_services_in_stack(snapshot, service) if site.id != service.id or not is_alone]
+    return [site for site in _sites_that_should_answer(snapshot, service) if site.id != service.id or not is_alone]
 
 
 def _is_changing_together_with(snapshot: Snapshot, other: Service, service: Service) -> bool:
@@ -192,7 +197,7 @@ def _find_verdict(
     say."""
     failure, is_suspect = "", False
     for baseline in watch.baselines:
-        if (site := snapshot.services.get(baseline.service_id)) is None:
+        if (site := snapshot.services.get(baseline.service_id)) is None or is_turned_off(site):
             continue
         usual, rates = (
             ErrorRate(baseline.errors, baseline.requests),
@@ -274,5 +279,5 @@ def _most_requests_fail(snapshot: Snapshot, service: Service, traffic: SiteTraff
 
     return any(
         total_error_rate(JUDGED_WINDOW, sites).errors >= MIN_ERRORS and total_error_rate(SUSTAINED, sites).share > 1 / 2
-        for sites in (routed_services_in_stack(snapshot, service), [service])
+        for sites in (_sites_that_should_answer(snapshot, service), [service])
     )

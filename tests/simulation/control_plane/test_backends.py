@@ -114,6 +114,20 @@ def test_a_migration_that_breaks_only_the_old_site_fails_no_release() -> None:
     assert len(world.failed_visits(since=began)) > 20
 
 
+@pytest.mark.parametrize("delay", [0, 3])
+@pytest.mark.parametrize("how", ["stop", "scale"])
+def test_a_site_that_the_user_has_turned_off_fails_no_update(how: str, delay: float) -> None:
+    world = BackendWorld(1, Shape())
+    web = world.service("web").id
+    world.after(delay, lambda: world.set_stopped(web, True) if how == "stop" else world.scale(web, 0))
+    world.run(0.1)
+    for name in ("orders", "pricing"):
+        world.update_service(world.service(name).id, image("v2"))
+    world.run(90)
+    assert len(world.failed_visits()) > 100
+    assert world.images() == UNCHANGED | {"web": set(), "orders": {"v2"}, "pricing": {"v2"}}
+
+
 def test_a_good_database_is_not_paused_for_a_bad_backend_of_its_release() -> None:
     world = BackendWorld(1, Shape(backend_replicas=1))
     assert world.roll_out(db="v2", pricing="broken").failed_service == "shop_pricing"
