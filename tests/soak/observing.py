@@ -4,14 +4,14 @@ import contextlib
 import json
 import os
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from datetime import datetime
 from pathlib import Path
 
 from swarm.v1 import control_pb2, stacks_pb2
 from swarm.v1.types_pb2 import VolumeSpec
 
-from agent.volumes.upgrades import APPLICATION
+from agent.volumes.upgrades import KEPT
 from orchestrator.lab.formation import CALL_TIMEOUT
 from orchestrator.wording.releases import outcome_of
 from tests.soak import rules
@@ -143,11 +143,15 @@ def copy_on(lab: TestLab, host: str) -> frozenset[int]:
 
 
 def earlier_volumes(lab: TestLab) -> dict[str, list[str]]:
-    """The contents that each node has set aside, without the snapshots that it takes before a new version."""
+    """The contents that each node has set aside, without those that it keeps around a new version, up to their limits."""
 
-    def is_snapshot(volume: Path) -> bool:
+    def labels_of(volume: Path) -> Container[str]:
         spec = volume.with_name(f".{volume.name}.spec")
-        return spec.exists() and APPLICATION in VolumeSpec.FromString(spec.read_bytes()).labels
+        return VolumeSpec.FromString(spec.read_bytes()).labels if spec.exists() else ()
+
+    def unexplained(volumes: list[Path]) -> list[str]:
+        kept = [[each for each in volumes if label in labels_of(each)][-limit:] for label, limit in KEPT.items()]
+        return [each.name for each in volumes if not any(each in of_kind for of_kind in kept)]
 
     found = {host.name: host.state_directory.glob(f"volumes/{VOLUME}.before-*") for host in lab.layout.hosts}
-    return {name: sorted(each.name for each in volumes if not is_snapshot(each)) for name, volumes in found.items()}
+    return {name: unexplained(sorted(volumes)) for name, volumes in found.items()}
