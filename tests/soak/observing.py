@@ -4,7 +4,7 @@ import contextlib
 import json
 import os
 import subprocess
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Iterable
 from datetime import datetime
 from pathlib import Path
 
@@ -145,7 +145,7 @@ def copy_on(lab: TestLab, host: str) -> frozenset[int]:
 def earlier_volumes(lab: TestLab) -> dict[str, list[str]]:
     """The contents that each node has set aside, without those that it keeps around a new version, up to their limits."""
 
-    def labels_of(volume: Path) -> Container[str]:
+    def labels_of(volume: Path) -> Collection[str]:
         spec = volume.with_name(f".{volume.name}.spec")
         return VolumeSpec.FromString(spec.read_bytes()).labels if spec.exists() else ()
 
