@@ -68,7 +68,7 @@ async def test_the_tasks_of_a_release_share_one_snapshot_and_two_releases_keep_t
             AsyncMock(side_effect=DeadlineExceeded("it changes too fast")),
             "too fast",
         ),
-        ("tasks.snapshots.TIMEOUT", 0, "took more than"),
+        ("tasks.snapshots.TIMEOUT", 0, "was given up after"),
     ],
 )
 async def test_it_starts_without_one_and_says_so(
