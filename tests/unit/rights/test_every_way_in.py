@@ -179,7 +179,8 @@ async def docker_requests(world: World) -> list[tuple[str, str, str]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", CERTIFIED)
-async def test_dockers_port(world: World, role: Role) -> None:
+async def test_dockers_port(world: World, role: Role, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orchestrator.docker_api.swarm.plugins.START_TIMEOUT", 0)  # no agent here starts the plugin
     client, marked = world.certificate(role), set()
     for method, route, request in await docker_requests(world):
         async with asyncio.timeout(60):
