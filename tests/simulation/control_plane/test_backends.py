@@ -114,18 +114,42 @@ def test_a_migration_that_breaks_only_the_old_site_fails_no_release() -> None:
     assert len(world.failed_visits(since=began)) > 20
 
 
+def turn_off_site(world: BackendWorld, how: str) -> None:
+    """Stops the site or scales it to 0. Ten requests to each of its tasks are under way, and fail."""
+    web = world.service("web").id
+    world.visits.extend((world.now, task.id, task.revision_id, True) for task in world.serving(web) * 10)
+    if how == "stop":
+        world.set_stopped(web, True)
+    else:
+        world.scale(web, 0)
+
+
+@pytest.mark.parametrize("updated", [("orders", "pricing"), ("orders",)], ids=["two backends", "the site's backend"])
 @pytest.mark.parametrize("delay", [0, 3])
 @pytest.mark.parametrize("how", ["stop", "scale"])
-def test_a_site_that_the_user_has_turned_off_fails_no_update(how: str, delay: float) -> None:
-    world = BackendWorld(1, Shape())
-    web = world.service("web").id
-    world.after(delay, lambda: world.set_stopped(web, True) if how == "stop" else world.scale(web, 0))
+def test_a_site_that_the_user_has_turned_off_fails_no_update(how: str, delay: float, updated: tuple[str, ...]) -> None:
+    world = BackendWorld(1, Shape(has_dependencies=len(updated) == 1))  # which makes the site the frontend of `orders`
+    world.after(delay, lambda: turn_off_site(world, how))
     world.run(0.1)
-    for name in ("orders", "pricing"):
+    for name in updated:
         world.update_service(world.service(name).id, image("v2"))
     world.run(90)
     assert len(world.failed_visits()) > 100
-    assert world.images() == UNCHANGED | {"web": set(), "orders": {"v2"}, "pricing": {"v2"}}
+    assert world.images() == UNCHANGED | {"web": set()} | {name: {"v2"} for name in updated}
+
+
+@pytest.mark.parametrize("how", ["stop", "scale"])
+def test_a_site_that_the_user_has_turned_off_hurries_no_rollback(how: str) -> None:
+    world = BackendWorld(1, Shape(backend_replicas=3))
+    world.roll_out(pricing="v2")
+    turn_off_site(world, how)
+    world.run(20)
+    began = world.now
+    world.roll_back(world.service("pricing").id)
+    while world.images()["pricing"] != {"v1"} and world.now < began + 120:
+        world.run(1)
+    assert world.images()["pricing"] == {"v1"} and world.failed_visits(since=began)
+    assert world.now - began > 10
 
 
 def test_a_good_database_is_not_paused_for_a_bad_backend_of_its_release() -> None:
