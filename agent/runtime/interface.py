@@ -279,6 +279,12 @@ class Runtime(Protocol):
         Returns the same notices as `create`."""
         ...
 
+    def rank_as_database(self, container_id: str, *, reserved_nano_cpus: int, own_score: int) -> None:
+        """Gives a running container the OOM score and the weights of `Rank.DATABASE`. Never fails the container.
+
+        `own_score` is the OOM score that its user has set, or 0. That one stays."""
+        ...
+
     def streams(self, container_id: str) -> AttachmentFiles:
         """Returns the paths of the container's standard streams. They exist from `create` until it exits. A client
         that connects before `start` misses nothing."""

@@ -46,10 +46,11 @@ from agent.runtime.interface import (
 from agent.runtime.masks import Masks, masked_errors
 from agent.runtime.monitor import MonitorFiles
 from agent.runtime.observation import KILLED, MONITOR_LOST, Observation, no_container
-from agent.runtime.order import ORDINARY_WEIGHT
+from agent.runtime.order import ORDINARY_WEIGHT, Rank, share_of
 from agent.runtime.parent_memory import ParentMemory
 from agent.runtime.release import made_by_crun, release
 from agent.runtime.secret_variables import SecretVariables
+from agent.runtime.shares import apply_share
 from agent.runtime.spec.access import (
     NamespacePeer,
     apply_cdi_edits,
@@ -343,6 +344,19 @@ class OciRuntime(Observation):
         if done.exit_code != 0:
             raise monitor.explain(done.complaint, "the limits cannot be changed")
         return tuple(warnings)
+
+    def rank_as_database(self, container_id: str, *, reserved_nano_cpus: int, own_score: int) -> None:
+        """See `Runtime`."""
+        try:
+            if not (facts := self._programs()[2]).keeps_order:
+                return
+            share = share_of(
+                Rank.DATABASE, 0, reserved_nano_cpus, host_bytes=facts.memory_bytes, daemon_score=facts.oom_score
+            )
+            share = share._replace(oom_score=own_score or share.oom_score)
+            apply_share(share, self._parent(container_id), container_id, self._files(container_id).configuration)
+        except (OSError, SwarmError) as error:
+            log.warning("container %s does not get the priority of a database: %s", container_id, error)
 
     def streams(self, container_id: str) -> AttachmentFiles:
         """See `Runtime`. Raises NotFound."""

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from swarm.host import oom
 
 ORDINARY_WEIGHT = 100  # of a cgroup that has none of its own, in the units of version 2
+ORDINARY_SHARES = 1024  # the same in the units of version 1
 _MAX_WEIGHT = 10_000
 _MAX_CREDIT = 800  # for a reservation, so that a task stays ahead of the databases
 
@@ -33,6 +34,11 @@ class Share(NamedTuple):
     cpu_weight: int
     disk_weight: int
     protected_bytes: int  # the kernel takes the memory of others first
+
+    @property
+    def cpu_shares(self) -> int:
+        """`cpu_weight` in the units of cgroup version 1."""
+        return self.cpu_weight * ORDINARY_SHARES // ORDINARY_WEIGHT
 
 
 def share_of(rank: Rank, reserved_bytes: int, reserved_nano_cpus: int, *, host_bytes: int, daemon_score: int) -> Share:

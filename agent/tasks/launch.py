@@ -42,6 +42,7 @@ from agent.tasks import files, inheritance, sidecars
 from agent.tasks.events import PrepareProgress
 from agent.tasks.host import TaskHost
 from agent.tasks.pods import pod_id
+from agent.tasks.ranks import rank_of
 from agent.volumes.plugins.protocol import PluginDown
 from agent.volumes.project_quotas import limit_size
 from agent.volumes.replication.generations import put_chosen_files_into_use
@@ -199,10 +200,9 @@ class TaskLaunch(Launch):
             common = replace(common, access=access)
         if task.team_id:
             common = replace(common, capabilities_drop=(*common.capabilities_drop, RAW_SOCKETS))
-        if task.team_limits.copies_host_paths:  # the task belongs to a clone of a stack
-            common = replace(common, rank=Rank.CLONE, cpu_shares_nano=0, oom_score_adj=0)
-        elif task.is_database:
-            common = replace(common, rank=Rank.DATABASE)
+        common = replace(common, rank=rank_of(task))
+        if common.rank is Rank.CLONE:
+            common = replace(common, cpu_shares_nano=0, oom_score_adj=0)
         if task.team_limits.pids:
             common = replace(common, team_limits=("pids",))
         if task.team_limits.pids_by_default and not self._service.task.limits.pids:

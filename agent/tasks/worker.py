@@ -58,6 +58,7 @@ from agent.tasks.pre_start import (
     service_spec_for_step,
 )
 from agent.tasks.project_files import watch_written_project_files
+from agent.tasks.ranks import DatabasePromotion
 from agent.tasks.records import TaskRecord, must_save_status_change, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
 from agent.tasks.stop_sequence import StopSequence
@@ -115,6 +116,7 @@ class TaskWorker:
         self.pod = PodReadiness(self._sidecar_problem, self._post)
         self._networks: dict[str, types.Network] = {}
         self._restarts = InPlaceRestarts(host, self.container)
+        self._promotion = DatabasePromotion(host.backends.runtime, task_id)
         self._may_start = asyncio.Event()
         self._has_project_paths = asyncio.Event()
         self._stops_with_host = False
@@ -134,6 +136,8 @@ class TaskWorker:
         self._stop_sequence.handle_new_assignment(task, mirror.index)
         self.data.handle_new_assignment(task)
         self.task, self.spec = task, mirror.spec_of(task) or self.spec
+        if self.spec is not None:
+            self._promotion.handle_new_assignment(task, self.spec.task)
         if task.desired_state == types.TASK_STATE_RUNNING:
             self._may_start.set()
         if task.project_paths:
@@ -275,6 +279,7 @@ class TaskWorker:
         for job in (
             self._keep_reporting_open_ports,
             self._keep_reporting_written_project_files,
+            self._promotion.wait_and_promote,
             *self.data.background_jobs(),
         ):
             self._start_job(job, failures.unhealthy_event)

@@ -51,3 +51,25 @@ def test_a_build_and_a_leak_lose_before_the_database(tmp_path: Path) -> None:
         assert [task.node for task in lab.running("shop_app")] == ["m1"]
         (database,), (application,) = scores(lab, "db"), scores(lab, "web")
         assert database < application < 1000
+
+
+def test_a_running_task_gets_the_rank_of_a_database_when_it_turns_out_to_be_one() -> None:
+    with temporary_lab(1, 0, with_registry=False) as lab:
+        lab.import_busybox("box", "httpd", "sleep", "cat")
+
+        def create(name: str, *words: str) -> None:
+            options = "--update-monitor=1s", "--stop-signal=SIGKILL", f"--mount=source={name},target=/data"
+            lab.swarmctl("service", "create", f"--name={name}", *options, *words)
+
+        create("declared", "--label=swarm.database=true", "box", "sleep", "1d")
+        create("listening", "box", "httpd", "-f", "-p", "5432")
+        create("labelled", "box", "sleep", "1d")
+        create("chosen", "--oom-score-adj=700", "box", "sleep", "1d")
+        of_database = scores(lab, "declared")
+        assert min(scores(lab, "labelled")) > max(of_database)
+        for name in ("chosen", "labelled"):
+            lab.swarmctl("service", "update", "--label-add=swarm.database=true", name)
+
+        eventually(lambda: scores(lab, "listening") == scores(lab, "labelled") == of_database)
+        assert scores(lab, "chosen") == {700}
+        assert [len(lab.tasks(name)) for name in ("listening", "labelled", "chosen")] == [1, 1, 1]

@@ -20,7 +20,7 @@ services:
     image: box
     command: [sh, -c, "dd if=/dev/zero bs=900M count=1 | sleep 1d"]
     volumes: ["data:/data"]
-    deploy: {resources: {reservations: {memory: 256M}}}
+    deploy: {labels: {swarm.database: "true"}, resources: {reservations: {memory: 256M}}}
   web:
     image: box
     command: [httpd, -f, -h, /www]
@@ -93,6 +93,16 @@ def test_the_kernel_knows_the_order(host: Machine) -> None:
     assert of_process(host, "pgrep -ox httpd", settings) == ["0", "100", "0", "default", "100"]
     for daemon in ("systemctl show --value -p MainPID swarmd", "pgrep -of '[o]rchestrator.manager'"):
         assert of_process(host, daemon, "cat $p/oom_score_adj") == ["-999"]
+
+
+def test_a_running_task_that_is_declared_a_database_gets_its_rank(host: Machine) -> None:
+    host.run("swarmctl service create --name store --reserve-cpu 0.5 --mount src=rows,dst=/rows box sleep 1234")
+    pid, settings = "pgrep -f '^sleep 1234'", "cat $p/oom_score_adj $g/cpu.weight $g/io.weight"
+    assert of_process(host, pid, settings) == ["0", "150", "default", "100"]
+    before = host.run(pid)
+    host.run("swarmctl service update --label-add swarm.database=true store")
+    host.wait("swarmctl exec store cat /proc/self/oom_score_adj | grep -x -e -900")
+    assert of_process(host, pid, settings) == ["-900", "450", "default", "400"] and host.run(pid) == before
 
 
 def test_commands_and_helpers_do_not_inherit_the_daemons_score(host: Machine) -> None:

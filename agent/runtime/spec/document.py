@@ -25,12 +25,11 @@ from swarm.basics.names import (
 from swarm.host.seccomp import profile
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
-from agent.runtime.order import ORDINARY_WEIGHT, Rank, Share, share_of
+from agent.runtime.order import ORDINARY_SHARES, ORDINARY_WEIGHT, Rank, Share, share_of
 from agent.runtime.spec.users import Identity
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 INIT_TARGET = "/sbin/docker-init"
-ORDINARY_SHARES = 1024  # the weight of a cgroup of version 1
 CPU_PERIOD = 100_000  # µs, the kernel's default
 MINIMUM_CPU_QUOTA = 1000  # µs, the kernel's minimum
 
@@ -294,7 +293,7 @@ def _add_share(resources: dict[str, Any], share: Share, host: HostFacts, warning
         if host.cgroup_version_2:  # many runtimes turn 1024 shares into the weight 39, and not 100
             resources["unified"] = {"cpu.weight": str(share.cpu_weight)}
         else:
-            resources.setdefault("cpu", {})["shares"] = share.cpu_weight * ORDINARY_SHARES // ORDINARY_WEIGHT
+            resources.setdefault("cpu", {})["shares"] = share.cpu_shares
     if share.protected_bytes and "memory" in host.missing_controllers:
         warnings.append("the kernel does not protect the reserved memory, because the cgroup controller memory is off")
     elif share.protected_bytes:

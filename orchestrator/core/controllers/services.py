@@ -24,9 +24,15 @@ from orchestrator.core.controllers.service_view import ServiceView, Slot
 from orchestrator.core.controllers.slots import reconcile_slot
 from orchestrator.core.controllers.updates import UpdateDecision, reconcile_update
 from orchestrator.core.queries.pods import main_service_of
+from orchestrator.core.queries.roles import is_database
 from orchestrator.core.services.update_defaults import is_urgent_rollback
+from orchestrator.core.services.upgrades import may_lose_last_on_full_host
 from orchestrator.core.store import Create, Decision, Snapshot, Update, copy_of, earliest
-from orchestrator.core.volumes.anonymous import mark_abandoned_successors, update_interchangeable_flags
+from orchestrator.core.volumes.anonymous import (
+    is_database_task,
+    mark_abandoned_successors,
+    update_interchangeable_flags,
+)
 
 
 def reconcile_service(
@@ -76,6 +82,7 @@ def _reconcile_service_and_tasks(view: ServiceView, agenda: Agenda) -> Decision:
         or _skip_connection_draining(service, slots)
         or _copy_project_paths_to_tasks(service, slots)
         or _mark_interchangeable_tasks(view, slots)
+        or _mark_database_tasks(view, slots)
     ):
         agenda.reopen_slots(slots)
         return Decision(tuple(renewed))
@@ -100,6 +107,24 @@ def _mark_interchangeable_tasks(view: ServiceView, slots: list[Slot]) -> list[Up
 
     If they are, a new task may start with empty anonymous volumes instead of inheriting those of its slot."""
     return update_interchangeable_flags(view.snapshot, view.service, [task for slot in slots for task in slot.current])
+
+
+def _mark_database_tasks(view: ServiceView, slots: list[Slot]) -> list[Update]:
+    """Gives the priority of a database to the running tasks that started before their service was known to be one."""
+    snapshot, service = view.snapshot, view.service
+    if not slots or not is_database(snapshot, service):
+        return []
+    running = (task for slot in slots for task in slot.current if task.status.state == TASK_STATE_RUNNING)
+    tasks = [
+        copy_of(task)
+        for task in running
+        if not task.is_database
+        and is_database_task(service, task)
+        and may_lose_last_on_full_host(snapshot, (snapshot.revisions.get(task.revision_id) or service).spec)
+    ]
+    for task in tasks:
+        task.is_database = True
+    return list(map(Update, tasks))
 
 
 def _copy_project_paths_to_tasks(service: Service, slots: list[Slot]) -> list[Update]:

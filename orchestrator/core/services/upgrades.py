@@ -28,6 +28,13 @@ from orchestrator.core.store.states import is_ended, is_live
 from orchestrator.core.store.task_table import slot_key
 
 
+def may_lose_last_on_full_host(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+    """Whether a database with this spec gets priority over other tasks (`Task.is_database`).
+
+    A team's database needs a memory limit. Otherwise it could take the memory of all other teams, and be killed last."""
+    return bool(spec.task.limits.memory_bytes) or snapshot.teams.owner_of(spec.name) is None
+
+
 class DataSettings:
     """Fills in the settings that new tasks of one service need for their data. Valid for one store snapshot."""
 
@@ -42,9 +49,7 @@ class DataSettings:
         if role is None:
             return new
         spec = (snapshot.revisions.get(new.revision_id) or service).spec
-        # Without a limit, a team's service could take the memory of all other teams, and be killed last.
-        is_bounded = bool(spec.task.limits.memory_bytes) or snapshot.teams.owner_of(spec.name) is None
-        new.is_database = is_bounded and role.is_database
+        new.is_database = role.is_database and may_lose_last_on_full_host(snapshot, spec)
         if service.keeps_hostnames and written_volumes(spec) and not partner_of(spec.task):
             key = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")  # so a clone has the same
             new.hostname = f"{re.sub('[^a-z0-9]', '-', key.lower())[:40]}-slot{new.slot or new.node_id[:8]}"

@@ -320,6 +320,18 @@ def test_the_tasks_of_databases_lose_last_and_those_of_teams_need_a_limit(
     assert (databases(), databases(1 << 30)) == ([], ["db"])
 
 
+def test_a_running_task_loses_last_as_soon_as_its_port_or_label_shows_a_database() -> None:
+    world = DataWorld(1)
+    world.release_of(
+        only(service("shop", "db", "db:1", volume="data"), service("shop", "store", "good", volume="rows"))
+    )
+    (db,), (store,) = (world.tasks(world.service(key).id) for key in ("db", "store"))
+    assert db.is_database and not store.is_database
+    world.update_service(store.service_id, lambda spec: spec.labels.update({DATABASE_LABEL: "true"}))
+    world.run(5)
+    assert [(task.id, task.is_database) for task in world.tasks(store.service_id)] == [(store.id, True)]
+
+
 def test_only_new_services_with_a_volume_keep_their_host_names(world: DataWorld) -> None:
     old = copy_of(world.service("web"))
     old.keeps_hostnames = False

@@ -9,7 +9,7 @@ import random
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -57,6 +57,7 @@ from agent.runtime.interface import (
     ExecSettings,
     Program,
 )
+from agent.runtime.order import Rank
 from agent.session.mirror import Mirror
 from agent.session.objects import NamedObjects
 from agent.session.watermark import Watermark
@@ -173,6 +174,10 @@ class FakeRuntime:
         return ContainerStats(0.0, 0, 0)
 
     consumption = stats
+
+    def rank_as_database(self, container_id: str, *, reserved_nano_cpus: int, own_score: int) -> None:
+        if held := self.held.get(container_id):
+            held.settings = replace(held.settings, rank=Rank.DATABASE)
 
     async def memory_kills(self, container_id: str) -> int:
         return self.kills

@@ -13,6 +13,7 @@ from agent.host.layout import ContainerOwner, Directories
 from agent.images.messages import ImageNotFound, RegistryDenied
 from agent.images.peers.acquisition import Undelivered
 from agent.runtime.interface import ContainerState, ExecResult
+from agent.runtime.order import Rank
 from agent.session.mirror import Mirror, NotOnNode
 from agent.tasks.records import TaskRecord, TaskRecords
 from agent.volumes import guard
@@ -546,6 +547,23 @@ async def test_the_agents_end_leaves_containers_alone_and_a_new_one_adopts_them(
     await host.sink.until("t1", RUNNING)  # reported again: the managers may not have received it
     host.runtime.end("t1", 1)
     await host.sink.until("t1", types.TASK_STATE_FAILED)
+    assert host.runtime.log.count("create t1") == 1
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["at once", "while no agent ran"])
+async def test_a_task_that_turns_out_to_be_a_database_gets_that_rank_and_runs_on(
+    agents: Agents, restarts: bool
+) -> None:
+    host, tasks = agents.host, await agents.start()
+    tasks.apply(world(make_task()))
+    await host.sink.until("t1", RUNNING)
+    assert host.runtime.held["t1"].settings.rank is Rank.TASK
+    database = make_task()
+    database.is_database = True
+    if restarts:
+        tasks = await agents.start()
+    tasks.apply(world(database, index=2))
+    await until(lambda: host.runtime.held["t1"].settings.rank is Rank.DATABASE)
     assert host.runtime.log.count("create t1") == 1
 
 

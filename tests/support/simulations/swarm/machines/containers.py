@@ -110,6 +110,9 @@ class Runtime:
         if container := self.held.pop(container_id, None):
             container.exit(128 + signal.SIGKILL)
 
+    def rank_as_database(self, container_id, *, reserved_nano_cpus, own_score):
+        pass  # simulated hosts are never full
+
     async def memory_kills(self, container_id):
         return 0
 
