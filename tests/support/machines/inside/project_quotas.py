@@ -30,6 +30,7 @@ def check(lab: TestLab) -> None:
     lab.swarmctl("exec", "shop-db", "/bin/mkdir", "/rows/old", timeout=TIMEOUT)
     assert write(lab, "old/first", 19)
     limit("20m")  # files from before the limit count
+    # XFS may hold blocks beyond the end of a new file for five minutes. Until it frees them, the volume is full.
     eventually(lambda: "is nearly at the size limit" in status(lab), timeout=TIMEOUT, period=2)
     assert not write(lab, "old/second", 8)
     limit("0")
